@@ -2,7 +2,7 @@
 use crate::{
     Attempt, Version, WriteResponse, effects::receipt::Written, idempotency::response::VERSION_HEADER,
 };
-use ringfence_protocol::{ErrorCode, Problem};
+use ringfence_protocol::{CHANGED_HEADER, ErrorCode, Problem};
 
 /// The part of a protected write that the store has taken over.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -74,6 +74,17 @@ pub struct CheckedRows {
     /// The resource that the write has created, if the version is that one's.
     pub(crate) created: Option<String>,
     pub(crate) written: Option<Written>,
+    /// The response's `Ringfence-Changed`.
+    pub(crate) changed: Option<String>,
+}
+
+/// Gives a response the list of its write's changes, in place of one from a nested write.
+pub(crate) fn with_changed(mut response: WriteResponse, changed: Option<String>) -> WriteResponse {
+    response.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CHANGED_HEADER));
+    match changed {
+        Some(changed) => response.with_header(CHANGED_HEADER, changed),
+        None => response,
+    }
 }
 
 impl FinalVersion {

@@ -16,7 +16,7 @@ use crate::{
         response::{Done, Outcome, WriteResponse},
     },
     precondition::{etag::Version, newest_of},
-    protection::{CheckedRows, FinalVersion},
+    protection::{CheckedRows, FinalVersion, with_changed},
     refusal::Reason,
     store::Transaction,
 };
@@ -164,12 +164,12 @@ impl<S: Transaction> Write<S> {
                 if has_changed && self.wrote_nothing && !(self.attempt.preview || is_summarized) {
                     return self.leave_unknown().await;
                 }
-                checked.map(|CheckedRows { version, created, written }| {
+                checked.map(|CheckedRows { version, created, written, changed }| {
                     self.written = written;
                     let resource = created.unwrap_or_else(|| self.record.request.resource.to_string());
                     self.final_version
                         .insert(version)
-                        .apply_to(response)
+                        .apply_to(with_changed(response, changed))
                         .with_header(RESOURCE_HEADER, resource)
                 })
             }
@@ -179,7 +179,7 @@ impl<S: Transaction> Write<S> {
             {
                 self.transaction.check_created_rows(&self.record.id).await.map(|checked| {
                     self.written = checked.written;
-                    response
+                    with_changed(response, checked.changed)
                 })
             }
             other => other,

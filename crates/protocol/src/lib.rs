@@ -79,6 +79,8 @@ pub const IF_VERSION_HEADER: &str = "ringfence-if-version";
 pub const PREVIEW_HEADER: &str = "ringfence-preview";
 /// The response header that names the resource of a version, or of a write that lacks one.
 pub const RESOURCE_HEADER: &str = "ringfence-resource";
+/// The response header with a JSON array of the existing resources that a write has changed.
+pub const CHANGED_HEADER: &str = "ringfence-changed";
 /// The request header with which a write asks for its resource instead of being executed, if its route is versioned.
 pub const WANT_RESOURCE_HEADER: &str = "want-ringfence-resource";
 /// The header with the position of a read, and with the positions on which a write is based.

@@ -340,9 +340,8 @@ impl StrictJob {
             Ok((value, text)) => (Ok(value), Some(text)),
             Err(error) => (Err(error), None),
         };
-        let draft = reads.filter(|_| text.as_deref().is_some_and(step_reads::can_be_draft));
-        let is_draft = draft.is_some();
-        let positions = draft.and_then(|it| step_reads::stored(&it));
+        let is_draft = reads.is_some() && text.as_deref().is_some_and(step_reads::can_be_draft);
+        let positions = reads.filter(|_| text.is_some()).and_then(|it| step_reads::stored(&it, is_draft));
 
         let ended = self.end_step(step.clone(), write, text, positions.clone()).await;
         if let (Ok(entry), true) = (&ended, is_draft) {

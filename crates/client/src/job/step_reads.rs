@@ -1,5 +1,5 @@
 //! Stores read positions with a step's result, so that its replay does not pass for a fresh read.
-use crate::reads::{Redone, Saved, StepReads, TaskReads};
+use crate::reads::{ChangeEvent, Redone, Saved, StepReads, TaskReads, is_write_event};
 use ringfence_protocol::{
     Reason,
     api::{HistoryEntry, HistoryOutcome},
@@ -22,14 +22,33 @@ pub(super) fn can_be_draft(result: &str) -> bool {
 /// The cluster does not parse this JSON text, but the other SDKs do. `reads` maps each origin to a header. TypeScript
 /// also lists in `steps` the rejected steps for which its direct reads count. In Python, `retries` maps the method and
 /// URL of a rejected write to the direct reads that count only for it. `read_urls` has the URLs that the step has read
-/// after a write below them, and TypeScript's `copies` the order of its reads and writes.
-pub(super) fn stored(reads: &StepReads) -> Option<String> {
-    let [mut whole, least] = reads.save().map(|saved| serde_json::json!({ "reads": saved }));
-    let read_urls = reads.read_urls();
-    if !read_urls.is_empty() {
-        whole["read_urls"] = read_urls.into();
-    }
-    [whole, least].into_iter().map(|value| value.to_string()).find(|text| text.len() <= MAX_BYTES)
+/// after a write below them, `changes` the resources that it has changed or read again, and TypeScript's `copies` the
+/// order of its reads and writes.
+pub(super) fn stored(reads: &StepReads, is_draft: bool) -> Option<String> {
+    let changes = reads.changes();
+    let mut writes = changes.clone();
+    writes.retain(|event| is_write_event(event));
+    let with = |mut value: serde_json::Value, changes: Vec<ChangeEvent>| {
+        if !changes.is_empty() {
+            value["changes"] = changes.into();
+        }
+        value
+    };
+
+    let choices = if is_draft {
+        let [mut whole, least] = reads.save().map(|saved| serde_json::json!({ "reads": saved }));
+        let read_urls = reads.read_urls();
+        if !read_urls.is_empty() {
+            whole["read_urls"] = read_urls.into();
+        }
+        vec![with(whole, changes), with(least.clone(), writes), least]
+    } else if changes.is_empty() {
+        Vec::new()
+    } else {
+        // The step leaves no copy, but its write has outdated those of other steps.
+        vec![with(serde_json::json!({}), changes), with(serde_json::json!({}), writes)]
+    };
+    choices.into_iter().map(|value| value.to_string()).find(|text| text.len() <= MAX_BYTES)
 }
 
 /// Returns a result's headers, or `None` if its worker has stored none that this one knows.
@@ -44,12 +63,14 @@ fn saved_in(stored: Option<&str>) -> Option<Saved> {
 /// Gives a task the effect of a replayed step's requests on its copies.
 pub(super) fn replay_requests(task: &TaskReads, entry: &HistoryEntry, stored: Option<&str>) {
     #[derive(Default, Deserialize)]
+    #[serde(default)]
     struct Stored {
         read_urls: Vec<String>,
+        changes: Vec<ChangeEvent>,
     }
     let stored: Stored = serde_json::from_str(stored.unwrap_or_default()).unwrap_or_default();
     let target = entry.target.as_deref().filter(|_| entry.outcome == HistoryOutcome::Done);
-    task.replay_requests(target, &stored.read_urls);
+    task.replay_requests(target, &stored.read_urls, &stored.changes);
 }
 
 /// The facts about an attempt's steps that decide whether a step's reads renew their resources.

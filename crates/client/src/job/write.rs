@@ -301,6 +301,9 @@ impl<'a> JobWrite<'a> {
             let denied = earlier.filter(|it| it.cancel_reason == Some(CancelReason::ApprovalDenied));
             result = Box::pin(self.resend_with_approval(request, result, denied)).await;
         }
+        if let (Some(positions), Err(JobError::AlreadyWritten(Some(first)))) = (&self.positions, &result) {
+            positions.note_changes(first.headers(), false);
+        }
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
         self.is_unconfirmed = !self.has_written;
         let is_unanswered =

@@ -21,6 +21,7 @@ const MAX_JOINED_BYTES: usize = 8160;
 const MAX_EPOCHS: usize = 2;
 /// A database whose positions are dropped finds a conflict on every row without a direct read.
 const MAX_GENERAL: usize = 16;
+const MAX_OUTDATED_BYTES: usize = 2048;
 /// A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write.
 pub(super) const FOREIGN: &str = "00000000000000000000.0000000000000";
 
@@ -38,6 +39,8 @@ pub(super) struct PositionHeader {
     /// The direct reads by resource, oldest first.
     pub(super) direct: Ordered<DirectRead>,
     pub(super) writer: Option<String>,
+    /// The resources of which the writer has no current copy, because of its own changes, oldest first.
+    pub(super) outdated: Vec<String>,
 }
 
 pub(super) fn epoch_of(position: &str) -> &str {
@@ -69,7 +72,7 @@ fn is_position(text: &str) -> bool {
         && parts.enumerate().all(|(index, part)| index < 8 && is_hex(part, 1..=8))
 }
 
-fn is_resource(text: &str) -> bool {
+pub(super) fn is_resource(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.:@+~/-".contains(&byte))
 }
 
@@ -135,9 +138,16 @@ impl fmt::Display for PositionHeader {
         }
         let writer: Vec<String> = self.writer.iter().map(|id| format!("writer={id}")).collect();
 
+        // No resource has the version 0.
+        let latest = &self.outdated[self.outdated.len().saturating_sub(MAX_DIRECT_READS)..];
+        let mut outdated: Vec<String> = latest.iter().map(|name| format!("{name};0={FOREIGN}")).collect();
+        while outdated.join(",").len() > MAX_OUTDATED_BYTES {
+            outdated.remove(0);
+        }
+
         // Each item counts with a comma, of which the last has none. A resource whose read is dropped gets the general
         // positions, which are older.
-        let mut size: usize = general.iter().chain(&writer).map(|item| item.len() + 1).sum();
+        let mut size: usize = general.iter().chain(&outdated).chain(&writer).map(|item| item.len() + 1).sum();
         let (mut reads, mut kept) = (Vec::new(), Vec::new());
         for (name, read) in self.direct.entries().iter().rev().take(MAX_DIRECT_READS) {
             let item = format!("{name}={}", read.position);
@@ -160,7 +170,7 @@ impl fmt::Display for PositionHeader {
             size += item.len() + 1;
             versions.insert(0, item);
         }
-        f.write_str(&[general, versions, reads, writer].concat().join(","))
+        f.write_str(&[general, versions, outdated, reads, writer].concat().join(","))
     }
 }
 

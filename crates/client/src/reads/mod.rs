@@ -9,6 +9,7 @@ mod remembered;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use actions::{ChangeEvent, is_write_event};
 use bytes::Bytes;
 use header::{DirectRead, PositionHeader, shorten_joined};
 use http::{
@@ -17,7 +18,9 @@ use http::{
 };
 use ordered::Ordered;
 use remembered::{CURRENT_STEP, PendingWrite, Reader, RememberedReads};
-use ringfence_protocol::{ErrorCode, IF_VERSION_HEADER, READ_POSITION_HEADER, REPLAYED_HEADER};
+use ringfence_protocol::{
+    CHANGED_HEADER, ErrorCode, IF_VERSION_HEADER, READ_POSITION_HEADER, REPLAYED_HEADER, RESOURCE_HEADER,
+};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::{
@@ -145,6 +148,8 @@ struct Step {
     renewed: Ordered<DirectRead>,
     /// The URLs that it has read after a write below them.
     read_urls: Vec<String>,
+    /// The resources that its writes have changed, and its reads of changed ones.
+    changes: Vec<ChangeEvent>,
 }
 
 impl TaskReads {
@@ -166,6 +171,12 @@ impl TaskReads {
                 && let Some(step) = step.as_mut()
             {
                 step.read_urls.push(location.url());
+            }
+            if header.has_positions() {
+                let events = reader.actions.note_shown(&location.url(), &header.direct);
+                if let Some(step) = step.as_mut() {
+                    step.changes.extend(events);
+                }
             }
 
             for (name, read) in header.direct.entries() {
@@ -207,16 +218,22 @@ impl TaskReads {
             }
             Positions::Remembered(Box::new(run.begin(method.as_str(), &location, &digest, reader)))
         });
-        WriteReads { task: self.clone(), location, positions }
+        WriteReads { task: self.clone(), location, is_put: method == Method::PUT, positions }
     }
 
     pub(crate) fn begin_step(&self, redone: Option<Redone>) -> StepReads {
-        lock(&self.task).step = Some(Step { redone, renewed: Ordered::default(), read_urls: Vec::new() });
+        lock(&self.task).step =
+            Some(Step { redone, renewed: Ordered::default(), read_urls: Vec::new(), changes: Vec::new() });
         StepReads(self.clone())
     }
 
-    /// A replayed write outdates the copies above its URL, as it did when it was sent. `target` is its method and URL.
-    pub(crate) fn replay_requests(&self, target: Option<&str>, read_urls: &[String]) {
+    /// A replayed write outdates the copies that it has changed, as when it was sent. `target` is its method and URL.
+    pub(crate) fn replay_requests(
+        &self,
+        target: Option<&str>,
+        read_urls: &[String],
+        changes: &[ChangeEvent],
+    ) {
         let actions = &mut lock(&self.task).reader.actions;
         if let Some((method, address)) = target.and_then(|target| target.split_once(' '))
             && let Some(location) = address.parse().ok().as_ref().and_then(Location::of_uri)
@@ -229,6 +246,7 @@ impl TaskReads {
         for url in read_urls {
             actions.note_read(url);
         }
+        actions.replay(changes);
     }
 
     /// Continues from a replayed result.
@@ -247,6 +265,10 @@ impl StepReads {
         let Task { reader, step } = &*lock(&self.0.task);
         let urls = step.iter().flat_map(|step| &step.read_urls);
         urls.filter(|url| !reader.actions.is_outdated(url)).cloned().collect()
+    }
+
+    pub(crate) fn changes(&self) -> Vec<ChangeEvent> {
+        lock(&self.0.task).step.as_ref().map(|step| step.changes.clone()).unwrap_or_default()
     }
 
     /// Returns the headers for the step's result, with its renewals and without them.
@@ -279,6 +301,7 @@ enum Positions {
 pub(crate) struct WriteReads {
     task: TaskReads,
     location: Location,
+    is_put: bool,
     positions: Positions,
 }
 
@@ -315,6 +338,7 @@ impl WriteReads {
                     run.note_written(&self.location.origin, reader, &sent, &received, is_replay);
                 }
             });
+            self.note_changes(headers, self.is_put && !is_replay);
             return false;
         }
 
@@ -323,6 +347,18 @@ impl WriteReads {
             && self
                 .task
                 .with(|run, task| run.note_rejection(&mut task.reader, write, &Rejection::parse(body)))
+    }
+
+    /// Takes note of the resources that the write has changed, from its response or a stored copy.
+    pub(crate) fn note_changes(&self, headers: &HeaderMap, is_save: bool) {
+        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let (subject, changed) = (text(RESOURCE_HEADER), actions::parse_changed(text(CHANGED_HEADER)));
+
+        let Task { reader, step } = &mut *lock(&self.task.task);
+        let events = reader.actions.note_changes(&self.location.url(), subject, changed, is_save);
+        if let Some(step) = step {
+            step.changes.extend(events);
+        }
     }
 
     /// Adds the remedy to a conflict whose cause only the client knows.

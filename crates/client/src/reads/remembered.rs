@@ -121,6 +121,8 @@ pub(super) struct PendingWrite {
     seen: Ordered<DirectRead>,
     /// The resources whose renewal does not count, because the body is older.
     unseen: Vec<String>,
+    /// The resources that the task has changed since the read behind that body.
+    outdated: Vec<String>,
     is_new_writer: bool,
 }
 
@@ -159,8 +161,8 @@ pub(super) struct RememberedReads {
     services: BTreeMap<String, Service>,
     /// The resource that a direct read of each URL has shown.
     resources: Ordered<String>,
-    /// The PUTs that have got 412, each with the reads from before its first send, and its writer ID.
-    stale_bodies: Ordered<(Ordered<DirectRead>, Option<String>)>,
+    /// The PUTs that have got 412, each with the reads from before its first send, and its header.
+    stale_bodies: Ordered<(Ordered<DirectRead>, PositionHeader)>,
     restored_writers: BTreeSet<String>,
     has_unknown_reads: bool,
 }
@@ -212,9 +214,10 @@ impl RememberedReads {
 
         let mut renewed = reader.renewals(&write.target);
         if is_put {
+            write.outdated = reader.actions.outdated_resources(&write.url, self.resources.get(&write.url));
             renewed = self.reads_behind_body(&mut write, digest, renewed, reader);
         }
-        write.sent = self.header(service, &renewed);
+        write.sent = PositionHeader { outdated: write.outdated.clone(), ..self.header(service, &renewed) };
         if self.has_unknown_reads {
             write.sent.general = vec![FOREIGN.to_owned()];
         }
@@ -236,7 +239,7 @@ impl RememberedReads {
         let (own, body) = (self.resources.get(&write.url), format!("{} {digest}", write.url));
         let seen = self.stale_bodies.get(&body);
         write.body = Some(body);
-        let Some((seen, writer)) = seen else {
+        let Some((seen, rejected)) = seen else {
             write.seen = renewed.clone();
             if let Some((name, read)) = own.and_then(|name| Some((name, reader.latest.get(name)?))) {
                 write.seen.set(name, read.clone());
@@ -245,7 +248,12 @@ impl RememberedReads {
         };
 
         // Another ID could excuse the very change for which the body was rejected.
-        write.is_new_writer |= writer.as_ref() != reader.writer_at(&write.url);
+        write.is_new_writer |= rejected.writer.as_ref() != reader.writer_at(&write.url);
+        for name in &rejected.outdated {
+            if !write.outdated.contains(name) {
+                write.outdated.push(name.clone());
+            }
+        }
         write.seen = seen.clone();
 
         let mut counted = Ordered::default();
@@ -267,7 +275,7 @@ impl RememberedReads {
         let general = service.epochs.iter().filter_map(|epoch| self.oldest.get(epoch)).cloned().collect();
         let mut direct = reads.clone();
         direct.retain(|read| service.epochs.contains(epoch_of(&read.position)));
-        PositionHeader { general, direct, writer: None }
+        PositionHeader { general, direct, ..PositionHeader::default() }
     }
 
     /// Returns whether to resend the write, whose `sent` has then changed.
@@ -281,7 +289,7 @@ impl RememberedReads {
         if error == ErrorCode::StaleVersion.as_str() {
             reader.await_retry(&write.target, resources);
             if let Some(body) = &write.body {
-                self.stale_bodies.push(body, (write.seen.clone(), write.sent.writer.clone()), MAX_SHOWN);
+                self.stale_bodies.push(body, (write.seen.clone(), write.sent.clone()), MAX_SHOWN);
             }
         }
         if error != ErrorCode::PreconditionRequired.as_str() || write.sent.general.is_empty() {

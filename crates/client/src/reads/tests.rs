@@ -100,6 +100,7 @@ impl Scenario {
             let header = PositionHeader::parse(&expanded(text));
             reads.note_read(&at(&event["path"]), &header);
             reader.actions.note_read(&at(&event["path"]).url());
+            reader.actions.note_shown(&at(&event["path"]).url(), &header.direct);
             for (resource, read) in header.direct.entries() {
                 if reader.renew(resource, read) {
                     renewed.set(resource, read.clone());
@@ -109,6 +110,8 @@ impl Scenario {
             let mut headers = reads.save(reader, renewed);
             headers.values_mut().for_each(|text| *text = named(random_writers, text));
             assert_eq!(Some(headers), saved(expected), "{name}");
+        } else if let Some(events) = event.get("replay") {
+            reader.actions.replay(&from_value::<Vec<ChangeEvent>>(events.clone()).unwrap());
         } else if let Some(headers) = event.get("restore") {
             reads.restore(reader, saved(headers).as_ref());
         } else {
@@ -130,6 +133,15 @@ impl Scenario {
                 if send.get("error").is_none() {
                     let received = PositionHeader::parse(&expanded(&send["received"]));
                     reads.note_success(reader, &write, &received, send["is_replay"] == true);
+
+                    let (url, subject) =
+                        (at(&event["write"]).url(), send["resource"].as_str().unwrap_or_default());
+                    let changed = actions::parse_changed(&send["changed"].to_string());
+                    let is_save = method == "PUT" && send["is_replay"] != true;
+                    let events = reader.actions.note_changes(&url, subject, changed, is_save);
+                    if let Some(stored) = send.get("stored") {
+                        assert_eq!(serde_json::json!(events), *stored, "{name}");
+                    }
                 }
             }
         }

@@ -21,7 +21,7 @@ use crate::{
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use ringfence_protocol::{ErrorCode, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
+use ringfence_protocol::{CHANGED_HEADER, ErrorCode, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
 use std::sync::Arc;
 
 /// Marks a response in which a secret was replaced.
@@ -145,7 +145,10 @@ pub(crate) fn sanitize(headers: &HeaderMap, mask: &Arc<Mask>, has_ranges: bool) 
             || (name == "accept-ranges" && !has_ranges)
             || hop_by_hop.iter().any(|option| option == name)
             || (name.starts_with("ringfence-")
-                && !matches!(name, "ringfence-version" | RESOURCE_HEADER | READ_POSITION_HEADER))
+                && !matches!(
+                    name,
+                    "ringfence-version" | CHANGED_HEADER | RESOURCE_HEADER | READ_POSITION_HEADER
+                ))
         {
             continue;
         }

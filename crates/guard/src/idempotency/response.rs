@@ -1,7 +1,7 @@
 //! Responses that are stored with an operation and replayed to retries.
 use super::credentials::has_credential;
 use crate::precondition::etag::Version;
-use ringfence_protocol::{OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
+use ringfence_protocol::{CHANGED_HEADER, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
 use serde::{Deserialize, Serialize};
 
 /// The header that carries the resource version, for clients behind proxies that rewrite `ETag`.
@@ -102,8 +102,7 @@ impl WriteResponse {
     pub(crate) fn to_stored(&self) -> Self {
         let headers = self.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
         let kept = headers.filter(|(name, _)| {
-            name == RESOURCE_HEADER
-                || name == READ_POSITION_HEADER
+            [RESOURCE_HEADER, READ_POSITION_HEADER, CHANGED_HEADER].contains(&name.as_str())
                 || REPLAYED_HEADERS.contains(&name.as_str())
         });
         Self { status: self.status, headers: kept.collect(), body: self.body.clone() }

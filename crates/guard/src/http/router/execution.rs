@@ -137,6 +137,7 @@ impl Execution {
         if state == OperationState::Succeeded {
             let resource = checked.created.unwrap_or_else(|| stored.record.request.resource.to_string());
             response = checked.version.apply_to(response).with_header(RESOURCE_HEADER, resource);
+            response = crate::protection::with_changed(response, checked.changed);
         }
 
         let Claim { record, attempt } = stored;

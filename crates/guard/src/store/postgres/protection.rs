@@ -54,6 +54,7 @@ pub(crate) fn checked_rows(result: &Json) -> CheckedRows {
         version: FinalVersion { version: version(result), is_own_change },
         created: result["created"].as_str().map(str::to_owned),
         written: Deserialize::deserialize(&result["written"]).ok(),
+        changed: result["changed"].as_str().map(str::to_owned),
     }
 }
 
