@@ -123,7 +123,7 @@ impl Database {
         }
 
         let is_marked = sqlx::query_scalar::<_, bool>(
-            "SELECT starts_with(current_setting('application_name'), 'ringfence:agent')",
+            "SELECT starts_with(current_setting('application_name'), 'ringfence:agent ')",
         );
         if !is_marked.fetch_one(&self.shared.pool).await.map_err(failure)? {
             let cause = "the pool would let a handler write for an agent without any check, so agents cannot write; \

@@ -17,14 +17,25 @@ pub(crate) fn end() {
     IS_MARKED.try_with(|is_marked| is_marked.set(false)).ok();
 }
 
-/// Returns the statement that gives a connection the mark of the current task, and keeps the rest of its name.
+/// A statement that replaces the mark of a connection, and keeps the rest of its name.
+#[cfg(feature = "sqlx")]
+macro_rules! set_mark {
+    ($mark:literal) => {
+        concat!(
+            "SELECT set_config('application_name', '",
+            $mark,
+            "' || regexp_replace(current_setting('application_name'), '^ringfence:agent[?]? ', ''), false)"
+        )
+    };
+}
+
+/// The statement for a connection that returns to its pool. sqlx calls no hook for `try_acquire` or `try_begin`, so
+/// their caller, who may be an agent, would otherwise inherit the mark of the previous request.
+#[cfg(feature = "sqlx")]
+pub(super) const UNKNOWN_CALLER: &str = set_mark!("ringfence:agent? ");
+
+/// Returns the statement that gives a connection the mark of the current task.
 #[cfg(feature = "sqlx")]
 pub(super) fn statement() -> &'static str {
-    if IS_MARKED.try_with(Cell::get).unwrap_or(false) {
-        "SELECT set_config('application_name', \
-         regexp_replace(current_setting('application_name'), '^(ringfence:agent )?', 'ringfence:agent '), false)"
-    } else {
-        "SELECT set_config('application_name', substr(current_setting('application_name'), 17), false) \
-         WHERE starts_with(current_setting('application_name'), 'ringfence:agent ')"
-    }
+    if IS_MARKED.try_with(Cell::get).unwrap_or(false) { set_mark!("ringfence:agent ") } else { set_mark!("") }
 }

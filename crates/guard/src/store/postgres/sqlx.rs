@@ -57,6 +57,11 @@ use sqlx::{
 /// test of an idle connection, so it costs no further round trip. The pool also reports which tables a direct read has
 /// queried. Do not replace `before_acquire`, `after_connect` or `after_release`.
 ///
+/// sqlx skips these hooks in `try_acquire`, `try_begin` and `try_begin_with`, so the guard cannot tell who calls them. On
+/// such a connection, a person cannot change a protected row either. Use `acquire` or `begin`. The pool marks a returned
+/// connection for this with one statement, in a task of its own. It misses a connection that `min_connections` has opened
+/// and no task has used yet.
+///
 /// ```no_run
 /// # async fn connect() -> sqlx::Result<sqlx::PgPool> {
 /// ringfence_guard::postgres::sqlx::pool_options().max_connections(20).connect("postgres:///shop").await
@@ -68,9 +73,12 @@ pub fn pool_options() -> PgPoolOptions {
         .test_before_acquire(false)
         .after_connect(|connection, _| Box::pin(prepare_for_task(connection)))
         .before_acquire(|connection, _| Box::pin(async { prepare_for_task(connection).await.map(|()| true) }))
-        .after_release(|connection, _| {
-            Box::pin(async { statement_log::hooks::finish(connection).await.map(|()| true) })
-        })
+        .after_release(|connection, _| Box::pin(async { prepare_for_pool(connection).await.map(|()| true) }))
+}
+
+async fn prepare_for_pool(connection: &mut PgConnection) -> Result<(), Error> {
+    statement_log::hooks::finish(connection).await?;
+    connection.execute(agent_mark::UNKNOWN_CALLER).await.map(drop)
 }
 
 async fn prepare_for_task(connection: &mut PgConnection) -> Result<(), Error> {

@@ -1,15 +1,17 @@
 //! An agent's statements outside its guarded write.
 use super::shop::{PERSON, PRODUCT, Shop, edit, products};
 use axum::{
-    extract::State,
+    extract::{Path, State},
     http::{Method, StatusCode},
     routing::get,
 };
 use ringfence_guard::http::Tx;
-use sqlx::{PgPool, query};
+use sqlx::{PgPool, Postgres, Transaction, postgres::PgPoolCopyExt, query, raw_sql};
+
+const RAISE: &str = "UPDATE products SET cents = cents + 1 WHERE id = 1";
 
 async fn raise(State(pool): State<PgPool>) -> Result<(), StatusCode> {
-    let update = query("UPDATE products SET cents = cents + 1 WHERE id = 1").execute(&pool).await;
+    let update = query(RAISE).execute(&pool).await;
     update.map(drop).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
@@ -33,6 +35,68 @@ async fn only_a_person_or_an_unguarded_route_changes_a_row_through_the_pool() {
         }
     }
     assert_eq!(shop.send("PUT /raise", &shop.agent_of("shop/**"), "").await.status, 200);
+}
+
+async fn commit(mut transaction: Transaction<'static, Postgres>, sql: &'static str) -> sqlx::Result<()> {
+    query(sql).execute(&mut *transaction).await?;
+    transaction.commit().await
+}
+
+/// Sends a statement in one of the ways that a pool offers. A `try_` method is repeated until a connection is idle.
+async fn send_by(way: &str, pool: &PgPool, sql: &'static str) -> sqlx::Result<()> {
+    loop {
+        match way {
+            "raw_sql" => return raw_sql(sql).execute(pool).await.map(drop),
+            "fetch_all" => return query(sql).fetch_all(pool).await.map(drop),
+            "acquire" => {
+                let mut connection = pool.acquire().await?;
+                return query(sql).execute(&mut *connection).await.map(drop);
+            }
+            "begin" => return commit(pool.begin().await?, sql).await,
+            "begin_with" => return commit(pool.begin_with("BEGIN").await?, sql).await,
+            "try_acquire" => {
+                if let Some(mut connection) = pool.try_acquire() {
+                    return query(sql).execute(&mut *connection).await.map(drop);
+                }
+            }
+            "try_begin" => {
+                if let Some(transaction) = pool.try_begin().await? {
+                    return commit(transaction, sql).await;
+                }
+            }
+            "copy" => {
+                let mut copy = pool.copy_in_raw("COPY products FROM STDIN").await?;
+                copy.send(&b"3\t100\n"[..]).await?;
+                return copy.finish().await.map(drop);
+            }
+            _ => unreachable!("{way}"),
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn no_method_of_the_pool_lets_an_agent_write_unchecked() {
+    async fn send(State(pool): State<PgPool>, Path((kind, way)): Path<(String, String)>) -> StatusCode {
+        let sql = if kind == "read" { "TABLE products" } else { RAISE };
+        send_by(&way, &pool, sql).await.map_or(StatusCode::CONFLICT, |()| StatusCode::OK)
+    }
+    let shop = Shop::start(products().route("/send/{kind}/{way}", get(send))).await;
+    let agent = shop.agent_of("shop/**");
+
+    for way in ["try_begin", "try_acquire", "raw_sql", "fetch_all", "acquire", "begin", "begin_with", "copy"]
+    {
+        let (read, write) = (format!("GET /send/read/{way}"), format!("GET /send/write/{way}"));
+        assert_eq!(shop.send(&write, &agent, "").await.status, 409, "{way}");
+        if way != "copy" {
+            assert_eq!(shop.send(&read, &agent, "").await.status, 200, "{way}");
+        }
+
+        // The guard cannot tell who has called a `try_` method.
+        let expected = if way.starts_with("try_") { 409 } else { 200 };
+        assert_eq!(shop.send(&write, PERSON, "").await.status, expected, "{way}");
+    }
+    assert_eq!(shop.price().await, 105);
 }
 
 #[tokio::test]
