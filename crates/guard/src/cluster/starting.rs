@@ -24,6 +24,11 @@ enum Progress {
 #[derive(Debug, Clone)]
 pub struct StartingGuard {
     progress: watch::Receiver<Progress>,
+    #[cfg_attr(
+        not(all(feature = "axum", feature = "sqlx")),
+        expect(dead_code, reason = "only the router reads it")
+    )]
+    pub(crate) tenant: Tenant,
     _task: Arc<JoinSet<()>>,
 }
 
@@ -39,9 +44,10 @@ impl Guard {
         store: impl SharedStore + Clone,
     ) -> StartingGuard {
         let ((sender, progress), mut task) = (watch::channel(Progress::FirstAttempt), JoinSet::new());
+        let starting_tenant = tenant.clone();
         task.spawn(async move {
             let guard = loop {
-                match Self::connect_with(build.clone(), tenant.clone(), store.clone()).await {
+                match Self::connect_with(build.clone(), starting_tenant.clone(), store.clone()).await {
                     // The cluster authenticates a receipt by the token that delivers it.
                     Ok(guard) => break guard.with_receipts(throwaway_signer()),
                     Err(error) => {
@@ -53,7 +59,7 @@ impl Guard {
             };
             sender.send_replace(Progress::Connected(guard));
         });
-        StartingGuard { progress, _task: Arc::new(task) }
+        StartingGuard { progress, tenant, _task: Arc::new(task) }
     }
 }
 
@@ -76,6 +82,7 @@ impl StartingGuard {
 
 impl From<Guard> for StartingGuard {
     fn from(guard: Guard) -> Self {
-        Self { progress: watch::channel(Progress::Connected(guard)).1, _task: Arc::default() }
+        let tenant = guard.realm().tenant.clone();
+        Self { progress: watch::channel(Progress::Connected(guard)).1, tenant, _task: Arc::default() }
     }
 }

@@ -151,22 +151,7 @@ impl Command {
     /// # Errors
     /// Returns `invalid_field` if the key is empty, exceeds 255 bytes or contains NUL.
     pub fn identified_by(mut self, parts: &[&str]) -> Result<Self, Problem> {
-        let key = match parts {
-            // A single part that resembles a JSON array must not collide with a composite key.
-            [one] if !one.starts_with('[') => (*one).to_owned(),
-            _ => json!(parts).to_string(),
-        };
-        if parts.iter().all(|part| part.is_empty()) || key.len() > MAX_BUSINESS_KEY_BYTES {
-            let rule = format!("a business key must be 1 to {MAX_BUSINESS_KEY_BYTES} bytes long");
-            return Err(Problem::invalid_field("business_key", rule));
-        }
-        if parts.iter().any(|part| part.contains('\0')) {
-            return Err(Problem::invalid_field(
-                "business_key",
-                "a business key cannot contain a NUL character",
-            ));
-        }
-        self.business_key = Some(key.into());
+        self.business_key = Some(encode_business_key(parts)?.into());
         Ok(self)
     }
 
@@ -211,6 +196,23 @@ fn remove(form: &mut Value, pointer: &str) {
         }
         Some(Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) | None => {}
     }
+}
+
+/// Returns the stored form of a business key.
+pub(crate) fn encode_business_key(parts: &[&str]) -> Result<String, Problem> {
+    let key = match parts {
+        // A single part that resembles a JSON array must not collide with a composite key.
+        [one] if !one.starts_with('[') => (*one).to_owned(),
+        _ => json!(parts).to_string(),
+    };
+    if parts.iter().all(|part| part.is_empty()) || key.len() > MAX_BUSINESS_KEY_BYTES {
+        let rule = format!("a business key must be 1 to {MAX_BUSINESS_KEY_BYTES} bytes long");
+        return Err(Problem::invalid_field("business_key", rule));
+    }
+    if parts.iter().any(|part| part.contains('\0')) {
+        return Err(Problem::invalid_field("business_key", "a business key cannot contain a NUL character"));
+    }
+    Ok(key)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@ use super::{
     EffectClaim,
     effect::StoredPlan,
     execution::{Execution, Steps, detached},
+    person::{PersonalClaim, PersonalRequest},
     tx::{OpenTransaction, PgTransaction},
 };
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
 use axum_core::response::{IntoResponse, Response};
 use ringfence_protocol::OperationState;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sqlx::{PgPool, query, query_scalar, types::Json};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -37,13 +39,21 @@ pub(super) struct EffectRoute {
     pub(super) steps: Arc<dyn Steps>,
     pub(super) pool: PgPool,
     pub(super) resource: String,
+    pub(super) request: Arc<PersonalRequest>,
+    /// Set once a person has been admitted.
+    pub(super) person: Option<PersonalClaim>,
 }
 
 impl EffectRoute {
-    /// Makes a person's effect conflict with the reads of agents, and wait for their effects.
-    pub(super) async fn admit_person(&self, transaction: &mut PgTransaction) -> Result<(), Response> {
-        let admit = query("SELECT ringfence.admit_personal_effect($1)").bind(&self.resource);
-        admit.execute(&mut **transaction).await.map(drop).map_err(failure)
+    /// Makes a person's effect conflict with the reads of agents, wait for their effects, and run once for its keys.
+    pub(super) async fn admit_person(
+        &mut self,
+        transaction: &mut PgTransaction,
+        input: &Value,
+    ) -> Result<(), Response> {
+        let deadline_ms = self.deadline_ms();
+        self.person = Some(self.request.claim(transaction, &self.resource, input, deadline_ms).await?);
+        Ok(())
     }
 
     /// Returns the stored state of an earlier attempt with this key, if its handler has committed but it has no outcome.
@@ -131,7 +141,8 @@ impl EffectRoute {
             return committed;
         }
 
-        let stable_key = ringfence_client::fresh_key().as_str().to_owned();
+        let stable_key =
+            self.person.as_ref().expect("a person's transaction begins with a claim").stable_key();
         let claim = EffectClaim { stable_key, is_in_doubt: false, reference: None };
         let continuation = Continuation { plan, position: None };
         Execution { route: self, claim, agent: None, continuation, started: Instant::now() }.run().await

@@ -5,10 +5,12 @@ use super::{
     execution::Steps,
     outbox,
     paths::segments,
+    person::PersonalRequest,
     tx::{Loan, Tx},
 };
 use crate::{
     GuardError,
+    cluster::StartingGuard,
     http::{Rejection, Route, Writer, response::internal, writer::Open},
 };
 use axum::extract::{FromRequestParts, MatchedPath, RawPathParams};
@@ -30,6 +32,7 @@ pub struct Database {
 }
 
 struct Shared {
+    guard: StartingGuard,
     pool: PgPool,
     routes: Vec<Route>,
     /// The resources of the direct reads.
@@ -38,8 +41,14 @@ struct Shared {
 }
 
 impl Database {
-    pub(super) fn new(pool: PgPool, routes: Vec<Route>, resources: Vec<String>) -> Self {
-        let shared = Arc::new(Shared { pool, routes, resources, is_protected: AtomicBool::new(false) });
+    pub(super) fn new(
+        guard: StartingGuard,
+        pool: PgPool,
+        routes: Vec<Route>,
+        resources: Vec<String>,
+    ) -> Self {
+        let shared =
+            Arc::new(Shared { guard, pool, routes, resources, is_protected: AtomicBool::new(false) });
         Self { shared, effect: None }
     }
 
@@ -52,24 +61,32 @@ impl Database {
         let path = head.extensions.get::<MatchedPath>().map(MatchedPath::as_str);
         let route =
             self.shared.routes.iter().find(|route| route.method == head.method && Some(route.path) == path);
-        let resource = route.and_then(|route| route.resource_with(&parameters)).ok_or_else(|| {
+        let declared = route.and_then(|route| Some((route, route.resource_with(&parameters)?)));
+        let (route, resource) = declared.ok_or_else(|| {
             internal("an effect's route is not declared; serve the result of `protect` itself")
                 .into_response()
         })?;
-        Ok(Self { effect: Some(EffectRoute { steps, pool: self.shared.pool.clone(), resource }), ..self })
+
+        let request = Arc::new(PersonalRequest::new(self.shared.guard.clone(), route, &parameters, head));
+        let effect = EffectRoute { steps, pool: self.shared.pool.clone(), resource, request, person: None };
+        Ok(Self { effect: Some(effect), ..self })
+    }
+
+    pub(super) const fn has_effect(&self) -> bool {
+        self.effect.is_some()
     }
 
     /// The error is the response to a request whose handler must not run.
-    pub(super) async fn begin(&self, writer: Writer, command: Value) -> Result<(Loan, Tx), Response> {
+    pub(super) async fn begin(&mut self, writer: Writer, command: Value) -> Result<(Loan, Tx), Response> {
         if writer.is_agent() {
             self.require_protected().await.map_err(IntoResponse::into_response)?;
         }
-        let mut agent = writer.into_attempt(command).map_err(IntoResponse::into_response)?;
+        let mut agent = writer.into_attempt(&command).map_err(IntoResponse::into_response)?;
         let mut transaction = self.shared.pool.begin().await.map_err(claim::failure)?;
 
-        match (&self.effect, &mut agent) {
+        match (&mut self.effect, &mut agent) {
             (None, _) => {}
-            (Some(effect), None) => effect.admit_person(&mut transaction).await?,
+            (Some(effect), None) => effect.admit_person(&mut transaction, &command).await?,
             (Some(effect), Some((guard, attempt))) => {
                 if !attempt.preview
                     && let Some(continuation) = EffectRoute::find_claim(&mut transaction, attempt).await?

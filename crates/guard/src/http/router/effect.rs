@@ -77,8 +77,8 @@ pub struct EffectClaim {
 }
 
 impl EffectClaim {
-    /// Returns the idempotency key for the provider. Every attempt at an agent's operation has the same one, and each
-    /// request of a person has a new one.
+    /// Returns the idempotency key for the provider. Every attempt at an agent's operation has the same one. So has
+    /// every request of a person with the same `Idempotency-Key`.
     #[must_use]
     pub fn stable_key(&self) -> &str {
         &self.stable_key

@@ -6,7 +6,7 @@ use super::{
     tx::{Loan, OpenTransaction, PgTransaction},
 };
 use crate::{
-    Claim, EffectOutcome, Guard, GuardError,
+    Claim, EffectOutcome, Guard, GuardError, WriteResponse,
     http::{
         Rejection, run_detached,
         writer::{Open, buffer, reject},
@@ -72,7 +72,7 @@ async fn call<E: Effect>(
 pub(super) struct Execution {
     pub(super) route: EffectRoute,
     pub(super) claim: EffectClaim,
-    /// `None` for a person, who has no record.
+    /// `None` for a person, whose claim is in `route`.
     pub(super) agent: Option<(Guard, Claim)>,
     pub(super) continuation: Continuation,
     pub(super) started: Instant,
@@ -111,10 +111,26 @@ impl Execution {
         if let Some((guard, stored)) = self.stored_claim() {
             return self.conclude(transaction, &guard, stored, response).await;
         }
+        self.conclude_for_person(transaction, response).await
+    }
+
+    async fn conclude_for_person(
+        &self,
+        mut transaction: PgTransaction,
+        response: Response,
+    ) -> Result<Response, BoxError> {
+        let person = self.route.person.as_ref().expect("an effect has an agent or a person");
+        let (head, mut body) = response.into_parts();
+        let mut outcome = WriteResponse::new(head.status.as_u16());
+        if person.has_record() {
+            outcome = buffer(&head, body).await?;
+            body = outcome.body.clone().into();
+        }
+
         // This fails if an earlier statement has. `COMMIT` would then roll back, and report no error.
-        query("SELECT").execute(&mut *transaction).await?;
+        person.end(&mut transaction, Some(&outcome)).await?;
         transaction.commit().await?;
-        Ok(response)
+        Ok(Response::from_parts(head, body))
     }
 
     async fn conclude(
@@ -158,6 +174,10 @@ impl Execution {
             if let Ok(transaction) = self.route.pool.begin().await {
                 drop(guard.settle(transaction, stored, EffectOutcome::Unknown).await);
             }
+        } else if let Some(person) = &self.route.person
+            && let Ok(mut connection) = self.route.pool.acquire().await
+        {
+            drop(person.end(&mut connection, None).await);
         }
 
         let detail = format!("the outcome of the external effect is unknown; {advice}");

@@ -61,7 +61,7 @@ macro_rules! handler {
 
             #[allow(clippy::allow_attributes, reason = "the lints below depend on the number of extractors")]
             #[allow(non_snake_case, unused, reason = "each value has the name of its type, and some may be absent")]
-            async fn call(self, request: Request, state: S, database: Database) -> Result<Response, Response> {
+            async fn call(self, request: Request, state: S, mut database: Database) -> Result<Response, Response> {
                 let (mut head, body) = request.into_parts();
                 $(let $part = $part::from_request_parts(&mut head, &state).await.map_err(respond)?;)*
                 let writer = Writer::from_request_parts(&mut head, &state).await.map_err(respond)?;
@@ -76,7 +76,12 @@ macro_rules! handler {
                         (extractor, input, as_sent) = extract_command(head, body, &state).await?;
                         extractor
                     } else {
-                        $body::from_request(Request::from_parts(head, body), &state).await.map_err(respond)?
+                        let request = Request::from_parts(head, body);
+                        let extractor = $body::from_request(request, &state).await.map_err(respond)?;
+                        if database.has_effect() {
+                            input = serde_json::to_value(extractor.command()).unwrap_or_default();
+                        }
+                        extractor
                     };
                 )?
 

@@ -8,6 +8,7 @@ mod handler;
 mod input;
 mod outbox;
 mod paths;
+mod person;
 mod protected;
 mod sent;
 mod table;
@@ -220,9 +221,10 @@ impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
     /// - A person can edit the resource during the call. Both that edit and the outcome are saved.
     /// - No rule or summary applies to [`Effect::record`]. If it changes a resource that it may not, or updates a table
     ///   that is not protected, an agent's outcome stays unknown, and the log says why.
-    /// - If a person's effect fails or is interrupted, the handler's rows stay, and the guard has no record from which to
-    ///   continue. Find such effects by a state in those rows. The error in the log has the stable key, but a crash leaves
-    ///   none, so also give the provider a reference of your own.
+    /// - A person's effect with a business key or an `Idempotency-Key` is recorded, and runs once. If it fails or is
+    ///   interrupted, the handler's rows stay, and no retry continues it, so [resolve](crate::Guard::resolve) it.
+    /// - Without either key, such an effect leaves no record. Find it by a state in those rows. The error in the log has
+    ///   the stable key, but a crash leaves none, so also give the provider a reference of your own.
     /// - The plan is stored unencrypted until the effect has an outcome, so keep credentials out of it. A retry can reach
     ///   a newer version of your service, which must still be able to deserialize it.
     ///
@@ -377,13 +379,14 @@ impl GuardedRouter {
     {
         let routes = self.table.routes(prefix);
 
-        let mut layer = ProtectLayer::new(guard, routes.clone(), agent);
+        let guard: StartingGuard = guard.into();
+        let mut layer = ProtectLayer::new(guard.clone(), routes.clone(), agent);
         for (method, path) in self.table.unguarded() {
             layer = layer.unguarded(method, path);
         }
 
         // The layer takes an extension that is added beneath it for a late login, and would call `agent` again.
-        let database = Extension(Database::new(pool, routes, self.table.row_resources()));
+        let database = Extension(Database::new(guard, pool, routes, self.table.row_resources()));
         ProtectedRouter::new(self.router.layer(layer).layer(database))
     }
 }

@@ -68,7 +68,7 @@ impl Effect for Provider {
 
         self.0.paid.lock().unwrap().push(claim.stable_key().to_owned());
         claim.refer_to("re_1");
-        if ticket == "slow" {
+        if ticket.starts_with("slow") {
             self.0.has_paid.notify_one();
             self.0.may_respond.notified().await;
         }
@@ -228,6 +228,36 @@ async fn an_effect_is_checked_before_its_claim_and_happens_once() {
 }
 
 #[tokio::test]
+async fn a_persons_effect_with_a_key_happens_once() {
+    let provider = Provider::default();
+    let shop = start(routes(&provider)).await;
+    let keyed = |key: &str, session: &str| -> Headers {
+        vec![("idempotency-key", key.to_owned()), ("cookie", session.to_owned())]
+    };
+
+    // The business key holds for people and agents, and only its first caller gets the response.
+    assert_eq!(post(&shop, REFUND, PERSON, "ann").await.status, 200);
+    let repeated = post(&shop, REFUND, PERSON, "ann").await;
+    assert_eq!((outcome(&repeated), &repeated.body), ("reused", &json!("paid")));
+    for other in [keyed("1", "bob"), reader(&shop).await] {
+        assert_eq!(outcome(&post(&shop, REFUND, &other, "ann").await), "fingerprint_conflict");
+    }
+
+    assert_eq!(post(&shop, BARE, &keyed("1", "ann"), "a").await.status, 200);
+    assert_eq!(outcome(&post(&shop, BARE, &keyed("1", "ann"), "a").await), "replayed");
+    assert_eq!(outcome(&post(&shop, BARE, &keyed("1", "bob"), "a").await), "fingerprint_conflict");
+    assert_eq!(provider.payments(), 2);
+
+    // A refusal frees its keys. A lost response keeps them, but holds back no other effect of a person.
+    for _ in 0..2 {
+        assert_eq!(post(&shop, REFUND, PERSON, "declined").await.status, 402);
+        assert_eq!(outcome(&post(&shop, REFUND, PERSON, "lost").await), "outcome_unknown");
+        assert_eq!(post(&shop, BARE, PERSON, "a").await.status, 200);
+    }
+    assert_eq!(provider.payments(), 5);
+}
+
+#[tokio::test]
 async fn overlapping_callers_pay_once() {
     let provider = Provider::default();
     let shop = start(routes(&provider)).await;
@@ -295,7 +325,7 @@ async fn a_retry_finishes_an_effect_without_an_outcome() {
         let agent = reader(&shop).await;
         assert_eq!(outcome(&post(&shop, REFUND, &agent, ticket).await), first_error);
         assert_eq!(recorded(&shop, ticket).await, [0]);
-        for caller in [PERSON, &agent] {
+        for (caller, ticket) in [(PERSON, "ann"), (&agent, ticket)] {
             assert_eq!(outcome(&post(&shop, REFUND, caller, ticket).await), "operation_in_progress");
         }
         assert_eq!(post(&shop, REFUND, &reader(&shop).await, "other").await.status, 409);
@@ -326,17 +356,16 @@ async fn a_retry_finishes_an_effect_without_an_outcome() {
 
     // A person disconnects while the provider works.
     tokio::select! {
-        reply = send(shop.app.clone(), REFUND, PERSON, r#"{"ticket": "slow"}"#) => panic!("{reply:?}"),
+        reply = send(shop.app.clone(), REFUND, PERSON, r#"{"ticket": "slow person"}"#) => panic!("{reply:?}"),
         () = provider.0.has_paid.notified() => provider.0.may_respond.notify_one(),
     }
     let finished = async {
-        // Its `record` counts a payment in both rows of the ticket.
-        while recorded(&shop, "slow").await.iter().sum::<i32>() != 3 {
+        while recorded(&shop, "slow person").await != [1] {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), finished).await.unwrap();
-    assert_eq!(outcome(&post(&shop, REFUND, PERSON, "lost").await), "outcome_unknown");
+    assert_eq!(outcome(&post(&shop, BARE, PERSON, "lost").await), "outcome_unknown");
 
     // Without a lookup, the call is never repeated.
     let agent = reader(&shop).await;
@@ -382,7 +411,7 @@ async fn an_approved_effect_has_a_summary_a_lookup_and_a_receipt() {
             query_scalar::<_, String>("SELECT body FROM ringfence.outbox WHERE topic = $1 ORDER BY number");
         select.bind(topic).fetch_all(&shop.pool)
     };
-    let stored = "SELECT approval IS NOT NULL AND continuation IS NULL FROM ringfence.operations";
+    let stored = "SELECT continuation IS NULL FROM ringfence.operations WHERE approval IS NOT NULL";
     assert_eq!(query_scalar::<_, bool>(stored).fetch_all(&shop.pool).await.unwrap(), [true]);
     assert_eq!(messages("refunds").await.unwrap(), ["ann", "lost"]);
     let receipt: Value = unverified(&messages("ringfence/receipts").await.unwrap().pop().unwrap()).unwrap();
