@@ -261,3 +261,34 @@ async fn another_tenant_finds_neither_operations_nor_approvals() {
         assert_eq!(found["items"], json!([]), "{list}");
     }
 }
+
+#[tokio::test]
+async fn credentials_in_a_command_are_not_stored_and_still_identify_it() {
+    let world = World::start().await;
+    let rule = json!({"scope": "users/**", "approval": "per_operation", "show": ["/secret/pin"]});
+    world.put_policies(&json!({"rules": [rule]})).await;
+    let approver = world.token(&world.admin, "default", "approver", "alice").await;
+    let run = world.run().await;
+    let body = |password: &str, pin: Value| {
+        let command = json!({
+            "users": [{"name": "ann", "password": password}], "secret": {"pin": pin}, "page_token": "p",
+            "api_key": {"hmac": "0".repeat(64)},
+        });
+        json!({"resource": "users/ann", "action": "create", "command": command})
+    };
+    let (first, other) = (body("hunter2", json!(1234)), body("hunter3", json!(1234)));
+    let hidden = body("(hidden)", json!("(hidden)"));
+
+    // The creator gets the command as it is stored.
+    let operation = world.post("/v1/operations", &first).by(&run.token).key("k").send().await.done(201);
+    assert_eq!(operation["command"], hidden["command"]);
+    let pending = world.get("/v1/approvals?state=pending").by(&approver).send().await.done(200);
+    assert_eq!(pending["items"][0]["command"], hidden["command"]);
+    assert_eq!(pending["items"][0]["effect"], "create users/ann (secret/pin: \"(hidden)\")");
+
+    world.post("/v1/operations", &first).by(&run.token).key("k").send().await.done(200);
+    for changed in [other, hidden] {
+        let reply = world.post("/v1/operations", &changed).by(&run.token).key("k").send().await;
+        reply.refused(ErrorCode::FingerprintConflict);
+    }
+}

@@ -1,8 +1,31 @@
 //! Work that an earlier release may have left open.
 use crate::Command;
-use ringfence_protocol::OperationId;
+use ringfence_protocol::{OperationId, credentials::is_credential};
 use serde_json::Value;
 use std::num::NonZeroU64;
+
+/// Together with the whole name `token`, the endings by which 0.2.0 has recognized a credential.
+const EARLIER_ENDINGS: &str = "\
+    accesskey accesstoken apikey apitoken authtoken bearertoken invitetoken passphrase passwd password password1 \
+    password2 passwordagain passwordconfirm passwordconfirmation passwordrepeat privatekey refreshtoken resettoken \
+    secret secretkey sessionkey sessiontoken";
+
+/// Whether 0.2.0 has concealed a member. Its records and approvals have the others, such as `github_token`, as they are.
+pub(crate) fn was_credential(name: &str, value: &Value) -> bool {
+    let folded = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "").to_ascii_lowercase();
+    is_credential(name, value)
+        && (folded == "token" || EARLIER_ENDINGS.split(' ').any(|ending| folded.ends_with(ending)))
+}
+
+/// Returns a command with the body that 0.2.0's router gave it.
+pub(crate) fn with_earlier_body(command: &Command) -> Command {
+    let mut command = command.clone();
+    if let Some(earlier) = command.earlier_body.take() {
+        let body = if command.is_wrapped { &mut command.form["body"] } else { &mut command.form };
+        *body = *earlier;
+    }
+    command
+}
 
 /// Whether a key has the form `OPERATION.STEP.undo`, under which a saga undoes one of its writes.
 ///

@@ -1,43 +1,68 @@
 //! Recognizes credentials by their names. The whole product shares the lists in `sdk/vectors/credentials.json`.
 use serde_json::Value;
 
-/// The whole names of credentials. Unlike these, `next_page_token` is not the name of a secret.
-pub const NAMES: &[&str] = &["token"];
 /// The endings of the names of credentials.
 pub const ENDINGS: &[&str] = &[
     "accesskey",
-    "accesstoken",
     "apikey",
-    "apitoken",
-    "authtoken",
-    "bearertoken",
-    "invitetoken",
+    "apikeyhash",
     "passphrase",
     "passwd",
+    "passwdhash",
     "password",
     "password1",
     "password2",
     "passwordagain",
     "passwordconfirm",
     "passwordconfirmation",
+    "passworddigest",
+    "passwordhash",
     "passwordrepeat",
+    "passwordsalt",
     "privatekey",
-    "refreshtoken",
-    "resettoken",
+    "pwdhash",
+    "pwhash",
     "secret",
+    "secrethash",
     "secretkey",
     "sessionkey",
-    "sessiontoken",
+    "token",
+    "tokendigest",
+    "tokenhash",
+];
+/// The exceptions to those: tokens that mark a position in a list or identify a request, and give no access.
+pub const PUBLIC_ENDINGS: &[&str] = &[
+    "backwardtoken",
+    "clientrequesttoken",
+    "continuationtoken",
+    "continuetoken",
+    "cursortoken",
+    "deltatoken",
+    "fencingtoken",
+    "forwardtoken",
+    "idempotencytoken",
+    "nexttoken",
+    "pagetoken",
+    "paginationtoken",
+    "pagingtoken",
+    "previoustoken",
+    "prevtoken",
+    "resumetoken",
+    "skiptoken",
+    "startingtoken",
+    "starttoken",
+    "synctoken",
 ];
 /// A header is also a credential if one of its words ends in one of these, as in `X-Token`.
 pub const HEADER_WORDS: &[&str] =
     &["auth", "authorization", "cookie", "key", "password", "secret", "signature", "token"];
 
-/// Returns whether a name is that of a credential, such as `password`, `apiKey` or `session_token`.
+/// Returns whether a name is that of a credential, such as `password`, `apiKey` or `github_token`.
 #[must_use]
 pub fn is_credential_name(name: &str) -> bool {
     let folded = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "").to_ascii_lowercase();
-    NAMES.contains(&folded.as_str()) || ENDINGS.iter().any(|ending| folded.ends_with(ending))
+    let has_ending = |endings: &[&str]| endings.iter().any(|ending| folded.ends_with(ending));
+    has_ending(ENDINGS) && !has_ending(PUBLIC_ENDINGS)
 }
 
 /// Returns whether a header's name is that of a credential.

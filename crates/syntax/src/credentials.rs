@@ -2,10 +2,10 @@
 use crate::headers::{STANDARD, is_listed};
 use ringfence_protocol::{
     api::Json,
-    credentials::{contains_credential, is_credential_header, is_credential_name},
+    credentials::{contains_credential, is_credential, is_credential_header, is_credential_name},
     gateway::{MARKER, OperationKind, UNCONFIRMED},
 };
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// Stands for a value that an approver may not see.
 pub const HIDDEN: &str = "(hidden)";
@@ -33,14 +33,51 @@ pub fn is_secret_header(name: &str) -> bool {
     if is_known { is_credential_name(name) } else { is_credential_header(name) }
 }
 
-/// Returns a gateway's command without the credentials in its query and headers, or `None` if it has none.
+/// Returns a command without its credentials, or `None` if it has none.
 ///
 /// The result no longer yields the operation's fingerprint, so compute that first.
 #[must_use]
 pub fn hide_credentials(command: &Json) -> Option<Json> {
-    if OperationKind::of(Some(command)) != OperationKind::Gateway {
-        return None;
+    match OperationKind::of(Some(command)) {
+        OperationKind::Direct => {
+            let mut value = command.value();
+            hide_members(&mut value, false).then(|| Json::from(&value))
+        }
+        OperationKind::Gateway => hide_in_request(command),
+        OperationKind::Exec => None,
     }
+}
+
+/// Hides the values in or below a credential, and returns whether it found any. The members stay, because a rule's `show`
+/// needs them.
+fn hide_members(value: &mut Value, is_secret: bool) -> bool {
+    let mut is_changed = false;
+    match value {
+        Value::Array(items) => {
+            for item in items {
+                is_changed |= hide_members(item, is_secret);
+            }
+        }
+        // A guard has already concealed this value.
+        Value::Object(members) if is_hmac(members) => {}
+        Value::Object(members) => {
+            for (name, member) in members {
+                let is_secret = is_secret || is_credential(name, member);
+                is_changed |= hide_members(member, is_secret);
+            }
+        }
+        Value::Number(_) | Value::String(_) if is_secret => (*value, is_changed) = (HIDDEN.into(), true),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+    is_changed
+}
+
+fn is_hmac(members: &Map<String, Value>) -> bool {
+    members.len() == 1 && members.get("hmac").and_then(Value::as_str).is_some_and(|hex| hex.len() == 64)
+}
+
+/// Hides the credentials in the query and headers of a gateway's command.
+fn hide_in_request(command: &Json) -> Option<Json> {
     let mut command = command.value();
     let original = command[MARKER].clone();
     let marker = command[MARKER].as_object_mut()?;

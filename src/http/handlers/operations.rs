@@ -24,6 +24,7 @@ use ringfence_protocol::{
     fingerprint::inexact_number,
     problem::Applied,
 };
+use ringfence_syntax::credentials::hide_credentials;
 use serde_json::Value;
 use std::str::FromStr;
 
@@ -40,13 +41,17 @@ pub(crate) async fn create(
     call: Call,
     request: axum::extract::Request,
 ) -> Result<ApiResponse<api::Operation>, ApiError> {
-    let spec = CreateOperation::from_json(
+    let mut spec = CreateOperation::from_json(
         &crate::http::extract::body::read(request, call.app.limits.body_bytes).await?,
     )?;
     upgrade::reject_new_saga(&spec)?;
     let (business_key, undoes) = (spec.business_key.clone(), spec.undoes);
     let key_warning = call.require_key()?.warning();
     let fingerprint = fingerprint(&call.tenant().await?, &spec)?;
+    // Only the fingerprint binds the credentials, so they need not enter the log.
+    if let Some(hidden) = spec.command.as_ref().and_then(hide_credentials) {
+        spec.command = Some(hidden);
+    }
     let request = OperationRequest::Claim {
         id: OperationId::from_bits(ids::ulid_bits()),
         approval: ApprovalId::from_bits(ids::ulid_bits()),

@@ -83,14 +83,14 @@ pub(crate) fn redact_approval(state: &State, reader: &Subject, approval: &mut Ap
 
 /// Only approvers and auditors see the state that a gateway's write replaces, and they see no credential.
 fn redact_command(reader: &Subject, command: Option<&mut Json>) {
-    let Some(command) = command.filter(|it| OperationKind::of(Some(it)) == OperationKind::Gateway) else {
-        return;
-    };
-    if !reader.is_reviewer() {
+    let Some(command) = command else { return };
+    if reader.is_reviewer() {
+        // An earlier release may have stored them.
+        if let Some(hidden) = hide_credentials(command) {
+            *command = hidden;
+        }
+    } else if OperationKind::of(Some(command)) == OperationKind::Gateway {
         RequestView::withhold_diff(command);
-    } else if let Some(hidden) = hide_credentials(command) {
-        // The command was stored below feature level 17.
-        *command = hidden;
     }
 }
 

@@ -66,9 +66,11 @@ struct AgentWrite {
 }
 
 /// The inputs of a request to `GuardedRouter`, as its caller has sent them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Sent {
     pub(super) body: Value,
+    /// The body with only those secrets marked that 0.2.0 has recognized, if it has any secret.
+    pub(super) earlier_body: Option<Box<Value>>,
     /// The headers that the handler can read, and that could change its effect.
     pub(super) headers: Map<String, Value>,
 }
@@ -206,7 +208,7 @@ impl AgentWrite {
 
         let mut parameters = route.parameters(path);
         parameters.retain(|name, _| !route.resource.contains(&format!("{{{name}}}")));
-        if let Some(Sent { body, mut headers }) = self.sent.take() {
+        if let Some(Sent { body, earlier_body, mut headers }) = self.sent.take() {
             headers.retain(|name, _| {
                 !route.exempt_headers.iter().any(|exempt| exempt.eq_ignore_ascii_case(name))
             });
@@ -214,6 +216,7 @@ impl AgentWrite {
             let is_ambiguous = body.get("body").is_some()
                 && ["headers", "params", "query", "route"].iter().any(|name| body.get(name).is_some());
             let mut sent = Command::new(&resource, action, &body)?;
+            sent.earlier_body = earlier_body;
             if is_ambiguous || !parameters.is_empty() {
                 sent = sent.with_member("params", json!(parameters));
             }

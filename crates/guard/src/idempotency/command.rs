@@ -50,6 +50,8 @@ pub struct Command {
     pub(crate) is_wrapped: bool,
     business_key: Option<Box<str>>,
     pub(crate) extent: Extent,
+    /// The body of a request to the router, with only those secrets marked that 0.2.0 has recognized.
+    pub(crate) earlier_body: Option<Box<Value>>,
 }
 
 /// Maximum length of a business key, in bytes.
@@ -77,7 +79,14 @@ impl Command {
             problem.field = (!path.is_empty()).then_some(path);
             return Err(problem);
         }
-        Ok(Self { request, form, is_wrapped: false, business_key: None, extent: Extent::default() })
+        Ok(Self {
+            request,
+            form,
+            is_wrapped: false,
+            business_key: None,
+            extent: Extent::default(),
+            earlier_body: None,
+        })
     }
 
     /// Creates a command from a non-JSON body, fingerprinted by its bytes and media type.

@@ -1,5 +1,6 @@
 //! Keeps credentials out of stored responses, and out of the commands that approvers and the journal get.
 use super::{attempt::Attempt, command::Command};
+use crate::upgrade;
 use hmac::{Hmac, KeyInit, Mac};
 use ringfence_protocol::{
     Fingerprint, Tenant,
@@ -7,6 +8,9 @@ use ringfence_protocol::{
 };
 use serde_json::{Value, json};
 use sha2::Sha256;
+
+/// Decides by its name and value whether a JSON member is a credential.
+pub(crate) type CredentialTest = fn(&str, &Value) -> bool;
 
 /// Returns whether a JSON body has a credential at any depth.
 pub(super) fn has_credential(body: &[u8]) -> bool {
@@ -21,7 +25,7 @@ impl Command {
     }
 
     /// Replaces each credential by its HMAC. With the principal in it, no other caller can use the guard to test guesses.
-    fn concealed_for(&self, tenant: &Tenant, principal: &str, key: &[u8]) -> Self {
+    fn concealed_for(&self, tenant: &Tenant, principal: &str, key: &[u8], test: CredentialTest) -> Self {
         let request = self.request();
         let hide = |secret: &Value| {
             let message =
@@ -32,7 +36,7 @@ impl Command {
         };
 
         let mut command = self.clone();
-        conceal(&mut command.form, &hide);
+        conceal(&mut command.form, test, &hide);
         let headers =
             command.form.get_mut("headers").and_then(Value::as_object_mut).filter(|_| self.is_wrapped);
         for (name, value) in headers.into_iter().flatten() {
@@ -47,7 +51,13 @@ impl Command {
 impl Attempt {
     pub(super) fn concealed_command(&self, key: &[u8]) -> Command {
         let claims = self.grant.claims();
-        self.command.concealed_for(&claims.tenant, claims.principal.as_str(), key)
+        self.command.concealed_for(&claims.tenant, claims.principal.as_str(), key, is_credential)
+    }
+
+    /// Returns the command as 0.2.0 has concealed it, by a shorter list of names.
+    pub(super) fn earlier_concealed_command(&self, key: &[u8]) -> Command {
+        let (claims, command) = (self.grant.claims(), upgrade::with_earlier_body(&self.command));
+        command.concealed_for(&claims.tenant, claims.principal.as_str(), key, upgrade::was_credential)
     }
 }
 
@@ -55,15 +65,15 @@ fn is_secret_header(name: &str, value: &Value) -> bool {
     value.as_str().is_some_and(|text| !text.is_empty()) && is_credential_header(name)
 }
 
-fn conceal(value: &mut Value, hide: &impl Fn(&Value) -> Value) {
+fn conceal(value: &mut Value, test: CredentialTest, hide: &impl Fn(&Value) -> Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| conceal(item, hide)),
+        Value::Array(items) => items.iter_mut().for_each(|item| conceal(item, test, hide)),
         Value::Object(members) => {
             for (name, member) in members {
-                if is_credential(name, member) {
+                if test(name, member) {
                     *member = hide(member);
                 } else {
-                    conceal(member, hide);
+                    conceal(member, test, hide);
                 }
             }
         }
@@ -75,7 +85,7 @@ fn conceal(value: &mut Value, hide: &impl Fn(&Value) -> Value) {
 mod tests {
     use super::*;
     use crate::WriteResponse;
-    use ringfence_protocol::credentials::{ENDINGS, HEADER_WORDS, NAMES};
+    use ringfence_protocol::credentials::{ENDINGS, HEADER_WORDS, PUBLIC_ENDINGS};
     use serde_json::from_value;
 
     #[test]
@@ -87,7 +97,13 @@ mod tests {
         for case in file["cases"].as_array().unwrap() {
             let command = Command::new(text("resource"), text("action"), &case["command"]).unwrap();
             assert_eq!(command.has_credential(), case["command"] != case["concealed"], "{case}");
-            assert_eq!(command.concealed_for(&tenant, text("principal"), &key).form, case["concealed"]);
+            let concealed =
+                |test: CredentialTest| command.concealed_for(&tenant, text("principal"), &key, test).form;
+            assert_eq!(concealed(is_credential), case["concealed"]);
+            assert_eq!(
+                &concealed(upgrade::was_credential),
+                case.get("earlier").unwrap_or(&case["concealed"])
+            );
         }
     }
 
@@ -96,8 +112,8 @@ mod tests {
         let file = std::fs::read("../../sdk/vectors/credentials.json").unwrap();
         let file: Value = serde_json::from_slice(&file).unwrap();
         assert_eq!(
-            json!([NAMES, ENDINGS, HEADER_WORDS]),
-            json!([file["names"], file["endings"], file["header_words"]])
+            json!([ENDINGS, PUBLIC_ENDINGS, HEADER_WORDS]),
+            json!([file["endings"], file["public_endings"], file["header_words"]])
         );
         for case in file["cases"].as_array().unwrap() {
             let response = WriteResponse::new(from_value(case["status"].clone()).unwrap())

@@ -52,12 +52,15 @@ impl Attempt {
         let with_route = |command: &Command| Some(command.clone().with_member("route", route?.into()));
 
         let concealed = key.map(|key| self.concealed_command(key));
+        let earlier = key.map(|key| self.earlier_concealed_command(key));
         let mut unnamed = vec![self.fingerprint];
+        unnamed.extend(earlier.as_ref().map(fingerprint));
         if let Some(concealed) = &concealed {
             unnamed
                 .extend([fingerprint(concealed), fingerprint(&upgrade::with_plain_digests(&self.command))]);
         }
-        let named: Vec<_> = concealed.iter().chain([&self.command]).filter_map(with_route).collect();
+        let named: Vec<_> =
+            concealed.iter().chain([&self.command]).chain(&earlier).filter_map(with_route).collect();
         let named_fingerprints: Vec<_> = named.iter().map(fingerprint).collect();
 
         // Only an approval needs the route, because a record has it among its headers.

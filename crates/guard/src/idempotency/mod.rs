@@ -4,7 +4,7 @@
 //! keys neither leak nor collide between principals.
 pub(crate) mod attempt;
 pub(crate) mod command;
-mod credentials;
+pub(crate) mod credentials;
 pub(crate) mod extent;
 pub(crate) mod forms;
 pub mod key;

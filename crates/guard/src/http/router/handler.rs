@@ -69,7 +69,7 @@ macro_rules! handler {
                 let reads_headers = writer.is_agent() && [$(sent::may_read_headers::<$part>()),*].contains(&true);
                 let headers = if reads_headers { sent::headers_of(&head.headers) } else { Map::new() };
 
-                let (mut input, mut as_sent) = (Value::Null, Value::Null);
+                let (mut input, mut as_sent) = (Value::Null, Sent::default());
                 $(
                     let $body: $body = if writer.is_agent() {
                         let extractor;
@@ -85,7 +85,7 @@ macro_rules! handler {
                     };
                 )?
 
-                let writer = writer.with_sent(Sent { body: as_sent, headers });
+                let writer = writer.with_sent(Sent { headers, ..as_sent });
                 let (loan, tx) = database.begin(writer, input).await?;
                 let result = keep_variant(self(tx, $($part,)* $($body)?).await);
                 database.finish(loan, result).await
@@ -126,7 +126,7 @@ async fn extract_command<B: FromRequest<S> + Input, S: Send + Sync>(
     head: Parts,
     body: axum::body::Body,
     state: &S,
-) -> Result<(B, Value, Value), Response> {
+) -> Result<(B, Value, Sent), Response> {
     // The head has the route's limit on the size of a body.
     let bytes = Bytes::from_request(Request::from_parts(head.clone(), body), state).await.map_err(respond)?;
     let headers = head.headers.clone();
@@ -139,6 +139,10 @@ async fn extract_command<B: FromRequest<S> + Input, S: Send + Sync>(
             "the handler's input has no JSON form, so nothing was written; correct its `Serialize`",
         ))
     })?;
-    let as_sent = if B::IS_UNPARSED { Ok(input.clone()) } else { sent::body_of(&headers, &bytes, &input) };
+    let as_sent = if B::IS_UNPARSED {
+        Ok(Sent { body: input.clone(), ..Sent::default() })
+    } else {
+        sent::inputs_of(&headers, &bytes, &input)
+    };
     Ok((extractor, input, as_sent.map_err(|problem| respond(Rejection::from(problem)))?))
 }

@@ -2,9 +2,20 @@
 //!
 //! An extracted value would not do. A `HashSet` or a random default differs at each retry, and a skipped field or the
 //! difference between `null` and an absent member is lost.
-use crate::http::secret::{digest_of, digest_of_value};
+use crate::{
+    http::{
+        secret::{digest_of, digest_of_value},
+        writer::Sent,
+    },
+    idempotency::credentials::CredentialTest,
+    upgrade,
+};
 use http::{HeaderMap, header::CONTENT_TYPE};
-use ringfence_protocol::{Problem, credentials::is_credential, json::value_from_slice};
+use ringfence_protocol::{
+    Problem,
+    credentials::{contains_credential, is_credential},
+    json::value_from_slice,
+};
 use serde_json::{Map, Value, json};
 
 // All guards share these lists in `sdk/vectors/headers.json`.
@@ -60,8 +71,22 @@ pub(super) fn headers_of(headers: &HeaderMap) -> Map<String, Value> {
         .collect()
 }
 
+/// Returns the inputs that a request's body gives.
+pub(super) fn inputs_of(headers: &HeaderMap, bytes: &[u8], extracted: &Value) -> Result<Sent, Problem> {
+    let mut sent = Sent { body: body_of(headers, bytes, extracted, is_credential)?, ..Sent::default() };
+    if contains_credential(extracted) {
+        sent.earlier_body = Some(Box::new(body_of(headers, bytes, extracted, upgrade::was_credential)?));
+    }
+    Ok(sent)
+}
+
 /// Returns a JSON body or a form as sent. For any other, `extracted` is the extractor's own account of it.
-pub(super) fn body_of(headers: &HeaderMap, bytes: &[u8], extracted: &Value) -> Result<Value, Problem> {
+fn body_of(
+    headers: &HeaderMap,
+    bytes: &[u8],
+    extracted: &Value,
+    test: CredentialTest,
+) -> Result<Value, Problem> {
     let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
     let media_type = media_type.unwrap_or_default().trim().to_ascii_lowercase();
     let parsed = if bytes.is_empty() {
@@ -80,11 +105,11 @@ pub(super) fn body_of(headers: &HeaderMap, bytes: &[u8], extracted: &Value) -> R
         None => return Ok(extracted.clone()),
     };
     let mut secrets = Vec::new();
-    collect_secrets(extracted, &mut secrets);
+    collect_secrets(extracted, test, &mut secrets);
     for (name, digest) in secrets {
         // A field can also be sent under an alias, or by its position in an array.
         let is_named = has_member(&body, name);
-        mark(&mut body, &|own, value| {
+        mark(&mut body, test, &|own, value| {
             if is_named { own == Some(name) } else { digest_of_value(value) == digest }
         });
     }
@@ -104,17 +129,17 @@ fn form_of(bytes: &[u8]) -> Value {
 }
 
 /// Lists the names and digests of the fields that have `secret_digest` or the name of a credential.
-fn collect_secrets<'v>(extracted: &'v Value, found: &mut Vec<(&'v str, Value)>) {
+fn collect_secrets<'v>(extracted: &'v Value, test: CredentialTest, found: &mut Vec<(&'v str, Value)>) {
     for item in extracted.as_array().into_iter().flatten() {
-        collect_secrets(item, found);
+        collect_secrets(item, test, found);
     }
     for (name, value) in extracted.as_object().into_iter().flatten() {
         if value["secret"]["sha256"].is_string() {
             found.push((name, value["secret"].clone()));
-        } else if is_credential(name, value) {
+        } else if test(name, value) {
             found.push((name, digest_of_value(value)));
         } else {
-            collect_secrets(value, found);
+            collect_secrets(value, test, found);
         }
     }
 }
@@ -126,7 +151,7 @@ fn has_member(value: &Value, name: &str) -> bool {
 }
 
 /// Puts each secret into a member `secret`, which the guard then conceals.
-fn mark(value: &mut Value, is_secret: &impl Fn(Option<&str>, &Value) -> bool) {
+fn mark(value: &mut Value, test: CredentialTest, is_secret: &impl Fn(Option<&str>, &Value) -> bool) {
     let parts: Vec<(Option<&str>, &mut Value)> = match value {
         Value::Array(items) => items.iter_mut().map(|item| (None, item)).collect(),
         Value::Object(members) => {
@@ -137,13 +162,13 @@ fn mark(value: &mut Value, is_secret: &impl Fn(Option<&str>, &Value) -> bool) {
     for (name, part) in parts {
         let is_marked =
             part.get("secret").is_some() && part.as_object().is_some_and(|members| members.len() == 1);
-        if part.is_null() || is_marked || name.is_some_and(|name| is_credential(name, part)) {
+        if part.is_null() || is_marked || name.is_some_and(|name| test(name, part)) {
             continue;
         }
         if is_secret(name, part) {
             *part = json!({"secret": part.take()});
         } else {
-            mark(part, is_secret);
+            mark(part, test, is_secret);
         }
     }
 }
@@ -189,7 +214,7 @@ mod tests {
             (json!({"pin": "7", "pw": "p"}), json!({"pin": {"secret": "7"}, "pw": {"secret": "p"}})),
             (json!([1, "7", "p"]), json!([1, {"secret": "7"}, {"secret": "p"}])),
         ] {
-            assert_eq!(body_of(&headers, sent.to_string().as_bytes(), &extracted).unwrap(), marked);
+            assert_eq!(inputs_of(&headers, sent.to_string().as_bytes(), &extracted).unwrap().body, marked);
         }
     }
 }

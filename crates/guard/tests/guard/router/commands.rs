@@ -141,6 +141,29 @@ async fn only_a_record_from_0_1_9_matches_the_extracted_value() {
     assert_eq!(outcome(&shop.send(PUT, &agent, r#"[1, "abd"]"#).await), "fingerprint_conflict");
 }
 
+#[derive(Serialize, Deserialize)]
+struct Linking {
+    password: String,
+    #[serde(alias = "gh")]
+    github_token: String,
+}
+
+#[tokio::test]
+async fn a_record_from_0_2_0_matches_although_more_names_are_concealed() {
+    let shop = Shop::start(products().put(PRODUCT, accept::<Json<Linking>>)).await.with_approval_of("edit");
+    let agent = shop.after_reading("/products/1").await;
+    let body = r#"{"password": "p", "gh": "t"}"#;
+    let mut held = shop.send(PUT, &agent, body).await.body;
+    assert!(held["command"]["gh"]["secret"]["hmac"].is_string(), "{held}");
+
+    // The record gets the fingerprint of the approval.
+    held["command"]["gh"] = json!("t");
+    assert_eq!(outcome(&shop.send(PUT, &shop.approve(agent.clone(), &held), body).await), "created");
+    assert_eq!(outcome(&shop.send(PUT, &agent, body).await), "replayed");
+    let altered = shop.send(PUT, &agent, r#"{"password": "p", "gh": "u"}"#).await;
+    assert_eq!(outcome(&altered), "fingerprint_conflict");
+}
+
 #[tokio::test]
 async fn an_approval_for_put_does_not_fit_patch() {
     const PATCH: &str = "PATCH /products/1";
