@@ -1,7 +1,7 @@
 """Writes through a SQLAlchemy or SQLModel session or connection, on psycopg or asyncpg."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, inspect
@@ -15,6 +15,7 @@ from . import psycopg_patches
 from .commits import Commits
 from .confinement import Confinement
 from .database import Database
+from .sqlalchemy_equal_values import checking_equal_values
 from .sqlalchemy_hooks import holding_hooks, in_phase
 from .sqlalchemy_patches import Savepoints, confined, require_patchable, roll_back, row_of
 
@@ -63,10 +64,14 @@ class SqlAlchemy(Database):
                 await self._sync(lambda _: savepoints.end(keep=False))
             raise
 
-    def holding_hooks(self, commits: bool) -> AbstractContextManager[None]:
-        if not isinstance(self._session, Session):
-            return nullcontext()
-        return holding_hooks(self._session, lambda: self.has_write, commits)
+    @contextmanager
+    def holding_hooks(self, commits: bool) -> Iterator[None]:
+        if not isinstance(session := self._session, Session):
+            yield
+            return
+        # The last flush can follow the handler.
+        with holding_hooks(session, lambda: self.has_write, commits), checking_equal_values(session):
+            yield
 
     async def rollback(self) -> None:
         await self._sync(roll_back)
