@@ -68,6 +68,8 @@ def _patch_psycopg() -> None:
         _wrap("psycopg", kind, ("execute", "executemany", "copy", "stream"), _marking)
     for named in (psycopg.ServerCursor, psycopg.AsyncServerCursor):
         _wrap("psycopg", named, ("execute",), _marking)
+    # A cursor on the server runs its query only at FETCH, MOVE or COMMIT.
+    _wrap("psycopg", psycopg.BaseConnection, ("_exec_command",), _marking)
 
     # Every cursor, copy and pipeline receives its results through `wait`.
     _wrap("psycopg", psycopg.Connection, ("wait",), _noting_errors)
@@ -76,12 +78,96 @@ def _patch_psycopg() -> None:
 
 @functools.cache
 def _patch_asyncpg() -> None:
-    """`prepare` is left out, because its caller may keep the result for a person's request."""
     log.debug("wrapping asyncpg's connections to mark the statements of agents")
-    kind = sys.modules["asyncpg"].Connection
-    names = ("execute", "executemany", "fetch", "fetchmany", "fetchrow", "fetchval")
-    present = tuple(name for name in names if hasattr(kind, name))
-    _wrap("asyncpg", kind, present, lambda method: _noting_async_errors(_marking(method)))
+    asyncpg: Any = sys.modules["asyncpg"]
+    connection, prepared = asyncpg.Connection, asyncpg.prepared_stmt.PreparedStatement
+    require_names("asyncpg", connection, "_protocol")
+    require_names("asyncpg", prepared, "_connection", "_state", "_last_status")
+
+    def wrap(kind: type, names: tuple[str, ...], mark: Callable[[Method], Method]) -> None:
+        _wrap("asyncpg", kind, names, lambda method: _noting_async_errors(mark(method)))
+
+    runs: tuple[str, ...] = ("executemany", "fetch", "fetchrow", "fetchval")
+    runs += ("fetchmany",) if hasattr(connection, "fetchmany") else ()
+    wrap(connection, ("execute", *runs), _marking)
+    wrap(prepared, runs, _preparing_again)
+
+    copies = ("copy_from_query", "copy_from_table", "copy_records_to_table", "copy_to_table")
+    wrap(connection, copies, _marking_in_protocol)
+    wrap(asyncpg.cursor.Cursor, ("forward",), _marking_in_protocol)
+
+    _wrap("asyncpg", connection, ("cursor",), _marking)
+    _wrap("asyncpg", prepared, ("cursor",), _opening_on_connection)
+    _wrap("asyncpg", asyncpg.cursor.BaseCursor, ("_bind_exec", "_exec"), _noting_async_errors)
+
+
+def _connection_of(owner: Any) -> Any:
+    """Return the connection of one of asyncpg's statements or cursors, or the connection itself."""
+    return getattr(owner, "_connection", owner)
+
+
+def _lacks_mark(statement: Any) -> bool:
+    # SQLAlchemy prepares every statement, after its listener has marked it.
+    return is_marked() and COMMENT not in statement.get_query()
+
+
+def _preparing_again(method: Method) -> Method:
+    """Run a marked copy of a prepared statement, whose owner may keep the original for a person's request."""
+
+    @functools.wraps(method)
+    async def call(statement: Any, /, *args: object, **options: object) -> object:
+        if not _lacks_mark(statement):
+            return await method(statement, *args, **options)
+
+        query, record_class = _with_comment(statement.get_query()), statement._state.record_class
+        copy = await statement._connection.prepare(query, record_class=record_class)
+        result = await method(copy, *args, **options)
+        statement._last_status = copy._last_status
+        return result
+
+    return call
+
+
+def _opening_on_connection(method: Method) -> Method:
+    @functools.wraps(method)
+    def call(statement: Any, /, *args: object, **options: object) -> object:
+        if not _lacks_mark(statement):
+            return method(statement, *args, **options)
+        options["record_class"] = statement._state.record_class
+        return statement._connection.cursor(statement.get_query(), *args, **options)
+
+    return call
+
+
+class _MarkingProtocol:
+    """Stands in for the protocol of an asyncpg connection, whose compiled class cannot be patched."""
+
+    def __init__(self, protocol: object) -> None:
+        self._protocol = protocol
+
+    def __getattr__(self, name: str) -> object:
+        if name in ("copy_in", "copy_out", "query"):
+            return functools.partial(_marking(getattr(type(self._protocol), name)), self._protocol)
+        return getattr(self._protocol, name)
+
+
+def _marking_in_protocol(method: Method) -> Method:
+    """Wrap a method of asyncpg that composes its statement itself."""
+
+    @functools.wraps(method)
+    async def call(owner: object, /, *args: object, **options: object) -> object:
+        connection = _connection_of(owner)
+        if not is_marked() or (protocol := connection._protocol) is None:
+            return await method(owner, *args, **options)
+
+        connection._protocol = stand_in = _MarkingProtocol(protocol)
+        try:
+            return await method(owner, *args, **options)
+        finally:
+            if connection._protocol is stand_in:  # A terminated connection has none.
+                connection._protocol = protocol
+
+    return call
 
 
 @functools.cache
@@ -127,11 +213,11 @@ def _noting_errors(method: Method) -> Method:
 
 def _noting_async_errors(method: Method) -> Method:
     @functools.wraps(method)
-    async def call(connection: object, /, *args: object, **options: object) -> object:
+    async def call(owner: object, /, *args: object, **options: object) -> object:
         try:
-            return await method(connection, *args, **options)
+            return await method(owner, *args, **options)
         except Exception as error:
-            note_error(connection, error)
+            note_error(_connection_of(owner), error)
             raise
 
     return call

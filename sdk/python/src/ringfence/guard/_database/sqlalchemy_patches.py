@@ -134,7 +134,8 @@ class _Unchecked:
         self._connection = connection
 
     async def run(self, statement: str) -> None:
-        with closing(self._connection.connection.cursor()) as cursor:
+        # With a mark, asyncpg would prepare the statement again.
+        with unmarked(), closing(self._connection.connection.cursor()) as cursor:
             cursor.execute(statement)
 
     async def value(self, query: str, *parameters: object) -> Any:
