@@ -52,7 +52,11 @@ class Freezes:
         assert {freeze["scope"] for freeze in self._status()["freezes"]} - {None} == {"invoice/**"}
         self._assert_frozen(frozen if frozen == RESOURCES else frozen - {"order/7"})
 
-        self._unfreeze()
+        # Only the command of 0.2.0 lifts the freezes of different incidents without their numbers.
+        self._unfreeze(check=False)
+        status = self._status()
+        if remaining := status["freezes"] + status.get("gateway_freezes", []):
+            self._unfreeze(*(str(freeze["number"]) for freeze in remaining))
         assert (self._status()["freezes"], self._status()["gateway"]) == ([], None)
         self._assert_frozen(set())
 

@@ -48,7 +48,7 @@ ticket 'Delete backups'
 CONTROLS_OUTPUT = """\
 out_of_scope
 bob
-frozen: drill
+frozen: gateway calls (drill) since …, by admin:…; lift it with `ringfence unfreeze …`
 forbidden
 not frozen
 approval_pending

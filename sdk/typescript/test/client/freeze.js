@@ -1,13 +1,66 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { describe, it, mock } from "node:test";
+import { Frozen } from "ringfence";
 import { until } from "../support/wait.js";
 import { approve, approver, client, collect, newRun, newScope, queued, slotOn } from "./fixture.js";
 
 const setFreeze = (frozen, scope) =>
   approver.request("POST", "/v1/freeze", { body: { frozen, reason: "drill", scopes: [scope] } });
 
+function freezeOf(lease) {
+  try {
+    lease.check();
+  } catch (error) {
+    if (error instanceof Frozen) return error.reason;
+    throw error;
+  }
+}
+
 describe("a freeze", () => {
+  for (const grant of [true, false])
+    it(`makes check() throw until it has ended, with grant: ${grant}`, async (t) => {
+      const [scope, run] = [newScope(), await newRun(t)];
+      const lease = await run.lease(scope, { ttlMs: 3000, grant });
+      const other = await run.lease(newScope(), { ttlMs: 3000 });
+      await setFreeze(true, scope);
+      await until("a renewal shows the freeze", () => freezeOf(lease) === "drill");
+      other.check();
+      await assert.rejects(lease.waitWhileFrozen({ signal: AbortSignal.timeout(200) }));
+
+      await setFreeze(false, scope);
+      await lease.waitWhileFrozen();
+      lease.check();
+    });
+
+  it("keeps a new lease, job or step from starting", async (t) => {
+    const [scope, run, work] = [newScope(), await newRun(t), mock.fn()];
+    const held = async () => (await collect(client.leases({ scope: `${scope}/**`, state: "held" }))).length;
+
+    await client.take(
+      await client.assignJob(randomUUID(), `${scope}/early`),
+      { ttlMs: 3000 },
+      async (job) => {
+        await setFreeze(true, scope);
+        const calls = [
+          run.lease(scope, { grant: false }, work),
+          client.take(await client.assignJob(randomUUID(), `${scope}/late`), work),
+        ];
+        await until("a renewal shows the freeze", () => freezeOf(job));
+        calls.push(job.step("draft", null, work, { rerunnable: true }));
+
+        // An aborted wait releases its lease.
+        await assert.rejects(run.lease(`${scope}/aborted`, { signal: AbortSignal.timeout(1000) }));
+        await until("only the waiting calls hold leases", async () => (await held()) === 3);
+        assert.equal(work.mock.callCount(), 0);
+
+        await setFreeze(false, scope);
+        await Promise.all(calls);
+      },
+    );
+    assert.equal(work.mock.callCount(), 3);
+  });
+
   it("makes a run-once function ask again for the approval of the same operation", async () => {
     const [options, work, asked] = [slotOn(newScope(), "add"), mock.fn(), []];
     const onApproval = async (approval) => {

@@ -177,7 +177,17 @@ def test_a_freeze_of_a_scope_or_of_everything_is_shown_until_it_is_lifted(tenant
         expect(banners).to_contain_text(reason)
     assert frozen() == {"release/**": "incident 42", None: "it spreads"}
     expect(banners).to_contain_text("Agents are frozen on release/**")
+    expect(banners).to_contain_text(", by approver:")
 
+    # The dialog lifts neither a freeze that begins while it is open, nor one that is not selected.
+    button(content, "Unfreeze agents").click()
+    tenant.admin.call("POST", "/v1/freeze", {"frozen": True, "reason": "incident 43", "scopes": ["release"]})
+    page.get_by_role("dialog").get_by_label("it spreads").uncheck()
+    confirm(page, "Unfreeze", "run revoked")
+    expect(banners).not_to_contain_text("incident 42")
+    assert frozen() == {"release/**": "incident 43", None: "it spreads"}
+
+    expect(banners).to_contain_text("incident 43")
     button(content, "Unfreeze agents").click()
     confirm(page, "Unfreeze", "run revoked")
     expect(banners).to_be_empty()

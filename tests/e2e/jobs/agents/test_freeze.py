@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import wait_until
+from harness.api import HTTP
 
 from .catalog import Product
 from .shop import Order
@@ -15,14 +16,25 @@ class Freeze:
     """The freeze of one product, with the threads for the calls that it blocks."""
 
     def __init__(self, shop, threads, row):
-        self._admin, self._scope, self.submit = (
-            shop.cluster.role("admin"),
-            f"product/{row.id}",
-            threads.submit,
-        )
+        self._cluster, self._row, self.submit = shop.cluster, row, threads.submit
+        self._admin, self._scopes = shop.cluster.role("admin"), [f"product/{row.id}"]
 
     def set(self, frozen):
-        self._admin.call("POST", "/v1/freeze", {"frozen": frozen, "reason": "drill", "scopes": [self._scope]})
+        self._admin.call("POST", "/v1/freeze", {"frozen": frozen, "reason": "drill", "scopes": self._scopes})
+
+    def begin_at_guard(self):
+        """Begin the freeze, and wait until the product's guard rejects the grants from before it."""
+        probe = f"{self._row.id}-probe"
+        grant = self._cluster.run().acquire(f"product/{probe}", ttl_ms=60_000)["grant"]
+        self._scopes.append(f"product/{probe}")
+        self.set(True)
+
+        url = self._row.post(0)["url"].replace(self._row.id, probe)
+        headers = {"Ringfence-Grant": grant, "Idempotency-Key": probe, "If-Match": '"99"'}
+        wait_until(
+            "the guard has the freeze",
+            lambda: "frozen" in HTTP.post(url, headers=headers, json={"value": 0}).text,
+        )
 
 
 @pytest.fixture
@@ -53,12 +65,11 @@ def test_a_step_waits_and_then_writes(take, shop, stock, catalog, freeze_of, war
         write |= {"etag": row.get()}
     elif way == "once":
         write = {"once": "90", "resource": f"product/{row.id}", "action": "edit", "effect": write}
-    # This worker's grant predates the freeze, unless it would race with the guard's stream.
-    if way != "guard":
-        worker = take(order)
-    freeze.set(True)
+    worker = take(order)
     if way == "guard":
-        worker = take(order)
+        freeze.begin_at_guard()
+    else:
+        freeze.set(True)
 
     earlier = warnings().count("agents are frozen")
     result = freeze.submit(worker.send, "unwrapped", body=step("save", row.get(), write))
@@ -84,7 +95,7 @@ def test_a_voided_approval_is_requested_again_under_its_key(take, shop, catalog,
     freeze.set(True)
     assert catalog.approver.call("GET", f"/v1/approvals/{first['id']}")["reason"] == "drill"
 
-    # A takeover already waits, to look up the earlier write.
+    # The takeover already waits.
     earlier, again = warnings().count("agents are frozen"), step("save", *save["effect"]["runs"][0])
     result = freeze.submit(lambda: take(order).send("unwrapped", body=again))
     wait_until("the step waits", lambda: warnings().count("agents are frozen") > earlier or result.done())
@@ -142,10 +153,10 @@ def test_a_job_keeps_its_place_beyond_its_wait(shop, stock, freeze_of):
 def test_a_rust_client_waits_and_then_writes(shop, stock, freeze_of, is_job):
     row = Product(stock, Order(shop), "guard")
     freeze, scope = freeze_of(row), f"product/{row.id}"
-    freeze.set(True)
     holding = ("job", shop.client.assign_job(f"rust-{row.id}", scope)) if is_job else ("lease", scope)
     with rust(shop, *holding) as send:
         send({"step": "read", "requests": [row.get()]} if is_job else row.get())
+        freeze.begin_at_guard()
         [lease] = shop.cluster.role("admin").items("/v1/leases", scope=scope, state="held")
         result = freeze.submit(send, {"step": "save", "requests": [row.post(90)]} if is_job else row.post(90))
 

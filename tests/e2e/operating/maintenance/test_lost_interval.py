@@ -29,7 +29,7 @@ def test_freeze_holds_every_tenants_retries_until_it_is_lifted(own, make_agent, 
     refused = own.cli("gateway", "unfreeze", token=first.tenant.admin.token, check=False)
     assert refused.returncode and "`ringfence unfreeze`" in refused.stderr
     outputs = [own.cli("unfreeze", token=first.tenant.admin.token).stdout for _ in range(2)]
-    assert outputs == ["unfrozen: all agents\n", "there was no freeze to lift\n"]
+    assert outputs[0].startswith("unfrozen: all agents (") and outputs[1] == "there was no freeze to lift\n"
     assert [agent.create("new").status_code for agent in (first, second)] == [201, 403]
 
 
