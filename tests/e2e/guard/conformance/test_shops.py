@@ -146,6 +146,22 @@ def test_an_approved_route_asks_again_for_another_held_resource(cluster, shop):
     assert value(shop.db, f"SELECT cents FROM products WHERE id = {bundle}") == 2
 
 
+def test_a_response_and_its_replay_list_the_changed_resources(cluster, shop):
+    set_rules(cluster)
+    product = shop.add_product()
+    part = value(shop.db, f"SELECT id FROM parts WHERE product_id = {product}")
+    lease, path = cluster.run().acquire(f"product/{product}/**", "optimistic"), f"/products/{product}"
+    read = HTTP.get(shop.url + path, headers=AGENT | {"Ringfence-Read": "true"})
+    headers = {"If-Match": read.headers["etag"], POSITION: read.headers[POSITION]}
+    headers["Idempotency-Key"] = str(uuid.uuid4())
+
+    for outcome_of_write in ("created", "replayed"):
+        response = shop.write("PUT", path, lease, headers)
+        assert response.headers["Ringfence-Outcome"] == outcome_of_write
+        changed = json.loads(response.headers["Ringfence-Changed"])
+        assert changed == [f"product/{product}", f"product/{product}/part/{part}"]
+
+
 def test_approval_does_not_extend_to_denied_rows(cluster, shop):
     method, action = ("PUT", "edit") if shop.language == "rust" else ("DELETE", "delete")
     approve = {"scope": "product/**", "actions": [action], "approval": "per_operation"}

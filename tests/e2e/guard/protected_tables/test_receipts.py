@@ -1,11 +1,13 @@
 """The end of a write lists its resources for its receipt."""
 
+import json
+
 import pytest
 
 from guard.sql.support import value
 
 from .shop import position
-from .support import CONCLUDE, OK, admit, edit, grant_for, request, version, write
+from .support import CONCLUDE, OK, admit, edit, grant_for, guarded, request, version, write
 
 TAGS = """
     CREATE TABLE tags (id integer PRIMARY KEY, note_id integer REFERENCES notes ON DELETE CASCADE,
@@ -109,10 +111,11 @@ def test_each_commit_of_a_handler_adds_its_changes(agent, attempt):
     agent.execute("COMMIT AND CHAIN")
     value(agent, "SELECT ringfence.continue_write(%s)", state)
     agent.execute(edit(2))
-    listed = value(agent, CONCLUDE, sent, verdict)["written"]
+    result = value(agent, CONCLUDE, sent, verdict)
     agent.execute("COMMIT")
 
-    first = state["result"]["written"]
+    first, listed = state["result"]["written"], result["written"]
+    assert result.get("changed") == ('["note/1", "note/2"]' if "positions" in sent else None)
     assert kinds(first) == [("note/1", "edited")]
     assert kinds(listed) == [("note/1", "edited"), ("note/2", "edited")]
     assert listed["transaction"] == first["transaction"]
@@ -125,6 +128,53 @@ def test_route_with_its_own_version_lists_the_protected_rows(agent):
         agent.execute(edit(3))
         assert kinds(value(agent, "SELECT ringfence.settle_written(%s)", sent)) == [("note/3", "edited")]
         value(agent, "SELECT ringfence.complete(%s, 200, '[]', '', 'succeeded', NULL, NULL)", sent)
+
+
+@pytest.mark.parametrize(
+    ("handler", "changed"),
+    [
+        ("SELECT", []),
+        ("INSERT INTO notes VALUES (4);" + edit(2) + edit(1), ["note/1", "note/2"]),
+        ("DELETE FROM notes WHERE id = 1", ["note/1", "shop/tag/1", "shop/tag/2"]),
+    ],
+)
+def test_the_caller_learns_of_the_existing_resources_that_have_changed(agent, handler, changed):
+    agent.execute(TAGS)
+    result = write(agent, attempt_on(agent, 1, has_positions=True), handler)
+    stored = value(agent, "SELECT headers FROM ringfence.operations")
+    assert json.loads(result["changed"]) == changed and ["ringfence-changed", result["changed"]] in stored
+
+
+def test_a_long_list_for_the_caller_is_cut(agent):
+    agent.execute(TAGS + "; INSERT INTO tags SELECT generate_series(1000001, 1000060), 3")
+    for tags in ("id < 1000", "id > 1000"):
+        result = write(agent, attempt_on(agent, 1, True), f"UPDATE tags SET name = 'x' WHERE {tags}")
+        assert 900 < len(result["changed"]) <= 1024 and json.loads(result["changed"])[-1] == "*"
+
+
+def test_that_list_includes_a_nested_write(agent):
+    with guarded(agent, attempt_on(agent, 1, True)) as result:
+        assert write(agent, attempt_on(agent, 2, True), edit(2))["changed"] == '["note/2"]'
+        agent.execute(edit(1))
+    assert json.loads(result["changed"]) == ["note/1", "note/2"]
+
+
+@pytest.mark.parametrize("handler", [edit(2), "DELETE FROM notes WHERE id = 2"])
+def test_an_outdated_copy_conflicts_only_as_the_routes_resource(agent, handler):
+    before, writer = position(agent), f"writer={'1' * 32}"
+
+    def outcome(resource, handler, *items):
+        attempt = grant_for("note/**").attempt(compare=True, check_positions=True)
+        positions = ", ".join([before, *items, writer])
+        return write(agent, attempt | {"resource": resource, "positions": positions}, handler)["outcome"]
+
+    assert outcome("note/1", handler) == OK
+    save, outdated = (
+        "INSERT INTO notes VALUES (2) ON CONFLICT (id) DO UPDATE SET body = 'y'",
+        f"note/2;0={before}",
+    )
+    assert outcome("note/2", save, outdated) == "stale_version"
+    assert [outcome("note/1", save, outdated), outcome("note/2", save, f"old-{outdated}")] == [OK, OK]
 
 
 def test_name_that_is_no_resource_id_is_only_counted(agent):
