@@ -3,6 +3,7 @@
 import json
 import shutil
 from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -18,7 +19,6 @@ from .names import Names
 from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, only, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
-from .stored import unpack_into
 from .webhooks import send_webhooks
 
 
@@ -247,12 +247,18 @@ def test_a_cluster_at_a_lower_level_serves_once_every_member_has_reported(
     last_node, make_cluster, expected, release, tmp_path
 ):
     assert release.level < MIN_SERVED_LEVEL
-    cluster = unpack_into(make_cluster(start=False), release, "node.tar.xz")
+    cluster = make_cluster(start=False)
     *first, last = cluster.nodes
-    shutil.rmtree(first[0].data_dir)
+    # Only the restore of a local cluster begins with several members.
+    ports = [
+        {"id": node.id, "api": urlsplit(node.url).port, "peer": int(node.peer_address.partition(":")[2])}
+        for node in cluster.nodes
+    ]
+    (cluster.directory / "up.json").write_text(json.dumps({"nodes": ports}))
+    options = ["--dir", cluster.directory, "--keep-tokens"]
+    cluster.binaries.cli("cluster", "restore", release.path("cluster.backup"), *options)
     for node in cluster.nodes:
-        options = ["--config", node.write_config(), "--keep-tokens"]
-        cluster.binaries.cli("cluster", "restore", release.path("cluster.backup"), *options)
+        node.config["node.data_dir"] += "/data"
 
     for node in first:
         node.start().wait_listening()
