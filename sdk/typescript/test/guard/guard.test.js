@@ -11,6 +11,7 @@ import commitChecks from "./suites/commit-checks.js";
 import commits from "./suites/commits.js";
 import databases from "./suites/databases.js";
 import defaults from "./suites/defaults.js";
+import drivers from "./suites/drivers.js";
 import effects from "./suites/effects.js";
 import furtherActions from "./suites/further-actions.js";
 import history from "./suites/history.js";
@@ -75,6 +76,7 @@ describe("guard", { timeout: 900_000 }, () => {
     databases,
     autocommit,
     marks,
+    drivers,
     commits,
     caches,
     lateTasks,

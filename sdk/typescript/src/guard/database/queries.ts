@@ -3,7 +3,14 @@ import { AsyncResource } from "node:async_hooks";
 
 export type Query =
   | string
-  | { text?: string; cursor?: { text?: string }; submit?: unknown; callback?: unknown; types?: unknown };
+  | {
+      text?: string;
+      name?: string;
+      cursor?: { text?: string };
+      submit?: unknown;
+      callback?: unknown;
+      types?: unknown;
+    };
 export type Send = (...parameters: unknown[]) => unknown;
 type Callback = (error: unknown, result?: unknown) => void;
 

@@ -2,6 +2,7 @@
 import type { ClientBase, Pool, PoolClient } from "pg";
 import { logError } from "../../common/log.js";
 import { debugGuard } from "../common/diagnostics.js";
+import { unnamed, withoutLeftovers } from "./leftovers.js";
 import { withMark } from "./marks.js";
 import { overlay, poolView } from "./pool.js";
 import { separateBatches } from "./prisma.js";
@@ -72,7 +73,8 @@ export class Binding {
   }
 
   #view(model: Pool, later: () => Promise<Pool>): Pool {
-    const connect = async () => (this.state === "open" ? this.connect() : (await later()).connect());
+    const connect = async () =>
+      this.state === "open" ? this.connect() : withoutLeftovers(await (await later()).connect());
     const view: Pool = poolView(model, {
       query: this.#query(this.connect, later),
       connect: (callback?: Send) => {
@@ -102,7 +104,9 @@ export class Binding {
   #query(client: () => PoolClient, later: () => Promise<Pool | ClientBase>): Send {
     return (...parameters) => {
       if (this.state === "open") return (client().query as Send)(...parameters);
-      return withConventions(parameters, async (...call) => ((await later()).query as Send)(...call));
+      return withConventions(parameters, async (query, values) =>
+        ((await later()).query as Send)(unnamed(this, query), values),
+      );
     };
   }
 

@@ -13,6 +13,7 @@ import {
   raisedRefusal,
   unlockAfterTransaction,
 } from "./database.js";
+import { Listeners, unnamed } from "./leftovers.js";
 import { keepContext, withMark } from "./marks.js";
 import { overlay } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
@@ -80,6 +81,7 @@ export class Session {
   /** Whether a statement since the last real commit would have committed by itself. */
   #hasAutocommitted = false;
   readonly #autocommit: Autocommit;
+  readonly #listeners: Listeners;
   /** Whether the handler expects a statement outside its own transactions to commit, or to fail, by itself. */
   #expectsAutocommit: boolean;
   /** Whether the handler was not written for the guard. */
@@ -92,6 +94,7 @@ export class Session {
     private readonly attempt: Attempt,
     private readonly commits: Commits,
   ) {
+    this.#listeners = new Listeners(db);
     this.#autocommit = new Autocommit((sql) => this.send(sql), role);
     this.#expectsAutocommit = this.#isOrdinary = attempt.protection === true;
   }
@@ -104,8 +107,10 @@ export class Session {
   client(): PoolClient {
     const owner = {};
     return overlay(this.db as PoolClient, {
-      query: (query: Query, ...rest: unknown[]) => this.#query(owner, query, rest),
+      ...this.#listeners.membersOf(owner),
+      query: (query: Query, ...rest: unknown[]) => this.#query(owner, unnamed(this.db, query), rest),
       release: () => {
+        this.#listeners.release(owner);
         if (this.#open.has(owner) && !this.#ended) this.#rollBack(owner).catch(() => undefined);
       },
       end: () => {
@@ -159,6 +164,7 @@ export class Session {
   async end(): Promise<void> {
     this.#ended = true;
     this.#restoreClient?.();
+    this.#listeners.end();
     this.#endGroup(() => Promise.reject(this.fail(COMMIT_WAITS)));
     await this.#committing;
   }
