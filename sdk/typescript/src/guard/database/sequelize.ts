@@ -5,12 +5,13 @@
 import type { Pool, PoolClient } from "pg";
 import type { Send } from "./queries.js";
 import type { Binding } from "./request-databases.js";
+import { type Library, checkEqualSaves } from "./sequelize-saves.js";
 
 type Hook = (transaction: Transaction) => unknown;
 type Work = (transaction: Transaction) => unknown;
 
 interface Sequelize {
-  Sequelize: { version: string };
+  Sequelize: Library & { version: string };
   connectionManager: Manager;
   query(sql: string, options: object): Promise<{ zone: string }>;
   transaction(options?: { transaction?: Transaction }, work?: Work): Promise<unknown>;
@@ -45,6 +46,7 @@ export function sequelizeOn(usual: object, pool: Pool, binding: Binding): object
   const sequelize = usual as Sequelize;
   const manager = sequelize.connectionManager;
   const view = Object.create(sequelize) as Sequelize;
+  checkEqualSaves(sequelize.Sequelize, (connection) => connection instanceof Connection);
 
   const release = (connection: object) =>
     connection instanceof Connection ? connection.release() : manager.releaseConnection(connection);

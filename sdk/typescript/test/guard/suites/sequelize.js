@@ -127,6 +127,38 @@ function testVersion({ Sequelize, DataTypes, version }) {
     assert.equal(hooks, 1);
   });
 
+  test(`${version}: a save of equal values is checked, and changes nothing`, async (t) => {
+    const { usual } = await connect(t);
+    const id = { type: DataTypes.TEXT, primaryKey: true, field: "id" };
+    const columns = { key: id, body: { type: DataTypes.TEXT, field: "text" } };
+    const [Note, Draft] = ["note", "draft"].map((name) => usual.define(name, columns, { timestamps: false }));
+    await Draft.sync().then(() => Draft.upsert({ key: "unprotected", body: "a" }));
+
+    const work = (db, id, { saves }) =>
+      db.transaction(async (transaction) => {
+        const note = await Note.findByPk(`${id}-other`, { transaction });
+        if (saves) await note.update({ body: "9" }, { transaction });
+        await (await Draft.findByPk("unprotected", { transaction })).update({ body: "a" }, { transaction });
+      });
+    const service = await serveHandler(t, work, { usual, route: { positions: true, versioned: false } });
+    const { edit, lease, path, send, sql } = service;
+    await sql("INSERT INTO notes VALUES ($1, '10')", `${service.id}-other`);
+    const read = async () => (await send("GET", path, lease())).headers["ringfence-read-position"];
+    const post = async (position, saves = true) =>
+      (await edit("agent", { saves }, { ...lease("note/**"), "ringfence-read-position": position })).result;
+
+    const old = await read();
+    assert.deepEqual([await post(old), await post(old)], ["200 created", "412 stale_version"]);
+    assert.deepEqual([await post(old, false), await post(await read())], ["200 created", "200 created"]);
+
+    // Every update gives the row another `xmin`.
+    const row = async () =>
+      (await sql("SELECT xmin, text FROM notes WHERE id = $1", `${service.id}-other`)).rows;
+    const before = await row();
+    assert.equal((await edit("person", { saves: true })).result, "200 plain");
+    assert.deepEqual([await row(), before[0].text], [before, "9"]);
+  });
+
   test(`${version}: a stale handler stops at its statement or its commit`, async (t) => {
     const { usual, save } = await connect(t);
     await assertChecksPositions(t, { usual }, (db, id) => db.query(UPDATE, { bind: [id, "agent"] }));
