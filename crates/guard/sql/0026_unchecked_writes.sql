@@ -535,6 +535,30 @@ BEGIN
     END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.check_mark(resource text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    started text := date_part('epoch', statement_timestamp());
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.passed', true) = started THEN
+        RETURN;
+    END IF;
+    IF current_setting('ringfence.depth', true) <> '' OR (starts_with(current_setting('application_name'), 'ringfence:agent')
+        OR left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE
+    THEN
+        ignored := set_config('ringfence.passed', started, true) IS NULL;
+        RETURN;
+    END IF;
+
+    IF starts_with(current_setting('application_name'), 'ringfence:agent?') THEN
+        RAISE 'the guard cannot tell whether an agent is changing %, because the connection is from `try_acquire` or `try_begin`; '
+            'use `acquire` or `begin`', resource USING ERRCODE = 'RF500', CONSTRAINT = 'ringfence_agent';
+    END IF;
+    RAISE 'an agent''s request tried to change % outside a guarded write; declare the route, and make the change in its handler, '
+        'with the guard''s transaction', resource USING ERRCODE = 'RF500', CONSTRAINT = 'ringfence_agent',
+        HINT = 'If agents may change a column unchecked, such as the time of the last login, list it in `ignore`.';
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.recheck(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     earlier jsonb := current_setting('ringfence.earlier');

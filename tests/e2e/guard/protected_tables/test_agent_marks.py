@@ -40,6 +40,9 @@ def test_every_way_to_change_a_row_is_rejected(agent):
     assert_rejected(agent, f"/* a tracer's *comment* */\n{MARK}{edit(1)}")
     agent.execute("SET application_name = 'ringfence:agent shop'")
     assert_rejected(agent, edit(1))
+    agent.execute("SET application_name = 'ringfence:agent? shop'")
+    with pytest.raises(psycopg.DatabaseError, match="use `acquire` or `begin`"):
+        agent.execute(edit(1))
     assert rows(agent) == before
 
 
