@@ -383,12 +383,16 @@ fn of_change(change: &UnseenChange, relation: &str) -> String {
     text
 }
 
-fn of_write(refusal: &WriteRefusal) -> String {
-    const REREAD: &str = "read it again and redo the change";
-    let reread = |change: &UnseenChange| match &change.tools[..] {
+const REREAD: &str = "read it again and redo the change";
+
+fn reread(change: &UnseenChange) -> String {
+    match &change.tools[..] {
         [] => REREAD.into(),
         tools => format!("call `{}` again and redo the change", tools.join("` and `")),
-    };
+    }
+}
+
+fn of_write(refusal: &WriteRefusal) -> String {
     let resource = &refusal.resource;
     match &refusal.cause {
         WriteCause::StaleRead(Some(Change { operation, run, at }), written) => {

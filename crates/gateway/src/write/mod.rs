@@ -7,8 +7,8 @@ mod guard;
 pub(crate) mod keys;
 mod recording;
 mod recover;
-pub(crate) mod repeat;
-mod responses;
+mod repeat;
+pub(crate) mod responses;
 mod transparent;
 mod verdict;
 

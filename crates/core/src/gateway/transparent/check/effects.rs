@@ -156,11 +156,10 @@ impl State {
                 let advanced = |basis: Basis| {
                     let replaces_all = has_passed && (!is_partial || basis.state == StoredState::Missing);
                     if operation.is_settled && effect.is_none() {
-                        basis_after_unknown_outcome(basis, version)
-                    } else {
-                        let tool_calls = basis.tool_calls.after_write(&written.tool_results);
-                        Basis { tool_calls, ..basis_after_write(basis, &record, replaces_all) }
+                        return basis_after_unknown_outcome(basis, version);
                     }
+                    let tool_calls = basis.tool_calls.after_write(&written.tool_results);
+                    Basis { tool_calls, ..basis_after_write(basis, &record, replaces_all) }
                 };
                 if is_checked && !rules.kind.is_conditional() {
                     self.advance_pins(run, resource, advanced);
