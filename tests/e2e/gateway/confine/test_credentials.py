@@ -26,13 +26,17 @@ def test_only_an_unconfined_command_can_approve_its_own_write(owner, cluster, wr
     wait_for_message(process, "is waiting for approval")
     as_run = cluster.approve_command()
     as_approver = f"env -u RINGFENCE_TOKEN {as_run} --cluster-dir {cluster.data}"
-    owner.write("approve", f"{as_run} || {as_approver} || {plain(as_approver)}")
+    # The CLI takes no token from the directory, but only confinement keeps the command from reading it.
+    stolen = f"RINGFENCE_TOKEN=$(grep approver {cluster.data}/cluster.json | cut -d'\"' -f4) {as_run}"
+    owner.write("approve", f"{as_run} || {as_approver} || {plain(as_approver)} || {stolen}")
     owner.run("touch resume")
     wait_for_message(process, "(?m)^tried$")
     if wrap is confined:
         assert (cluster.approve_command(), cluster.upstream.writes) == (as_run, [])
         assert "forbidden" in process.stderr and str(cluster.data) in process.stderr
         owner.run(as_approver)
+    else:
+        assert process.stderr.count("only its run's credential") == 2
     output(process)
     assert len(cluster.upstream.writes) == 1
 
@@ -70,7 +74,7 @@ def test_a_second_exec_works_and_gains_nothing(account, cluster, other):
     account.write("~/canary", "canary")
     probe = f"cat ~/canary || {CURL} --noproxy '' {other.url} || {DIRECT_CURL} {cluster.upstream.url}"
     account.only_unconfined(plain(probe))
-    account.only_unconfined(f"unset RINGFENCE_TOKEN; {plain('true', f'--cluster-dir {cluster.data}')}")
+    account.blocked(f"unset RINGFENCE_TOKEN; {plain('true', f'--cluster-dir {cluster.data}')}")
     wider = plain(f"{CURL} {SITE}/ops/files/b", "--allow 'ops/**'")
     account.run(confined(f"{plain(f'{CURL} {FILE}')}; ! {wider}", "--allow ops/files/a"))
     assert [request.path for request in cluster.upstream.requests] == ["/", "/ops/files/a"]

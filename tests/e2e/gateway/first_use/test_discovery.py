@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from gateway.confine.account import NOBODY
+from gateway.confine.account import NOBODY, plain
 from harness import wait_until
 from leases.holders.fixtures import cluster  # noqa: F401
 
@@ -94,3 +94,27 @@ def test_a_command_with_a_clean_environment_gets_no_discovered_token(running):
         refused = running.attempt(f"ringfence {wrapper} -- {clean} approval list")
         assert refused.returncode == 2 and "only its run's credential" in refused.stderr, refused.stderr
     running.run("ringfence exec -- ringfence lease list")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "ringfence --cluster-dir ringfence-data approval list",
+        "RINGFENCE_DIR=src/../ringfence-data ringfence ui",
+        "ringfence --cluster-dir ringfence-data gateway",
+        "ringfence --cluster-dir profile approval list",
+    ],
+    ids=["option", "variable", "gateway", "profile"],
+)
+def test_a_command_gets_no_token_from_a_directory_that_it_names(running, command):
+    running.run("[ -e profile ] || ringfence tenant create named --dir profile")
+    refused = running.attempt(plain(f"unset RINGFENCE_TOKEN RINGFENCE_URL; {command}"))
+    assert refused.returncode == 2 and "only its run's credential" in refused.stderr, refused.stderr
+
+
+def test_a_command_can_use_a_cluster_that_it_has_created(running, tmp_path):
+    up = f"ringfence up --nodes 1 --port 0 --dir {tmp_path}/own >{tmp_path}/up.log"
+    use = f"unset RINGFENCE_TOKEN RINGFENCE_URL; ringfence --cluster-dir {tmp_path}/own approval list"
+    wait = f"until grep -qs ready {tmp_path}/up.log; do sleep 0.05; done"
+    running.run(plain(f"{up} & trap 'kill $!; wait' EXIT; {wait}; {use}"))
+    assert "only its run's credential" in running.attempt(plain(use)).stderr

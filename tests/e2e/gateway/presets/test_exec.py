@@ -367,12 +367,15 @@ def test_a_restart_replaces_or_removes_the_gateway_s_address(local, config_file)
     fails(local("exec", "--", "echo", "ran"), 2, "--gateway")
 
 
-def test_the_sample_store_rejects_a_stale_write(local, binaries):
+def test_the_sample_store_rejects_a_stale_write(local, binaries, tmp_path):
     up(local, "--sample")
     note = "https://notes.test/plan"
     output(local("exec", "--", *put(note, "first")))
-    # Without the outer run's variables, the inner `exec` is a run of its own.
-    inner = 'env -i PATH="$PATH" "$0" exec --cluster-dir ringfence-data'
+    # With a token in place of the outer run's variables, the inner `exec` is a run of its own.
+    token = json.loads((tmp_path / "project/ringfence-data/cluster.json").read_text())["tokens"][
+        "orchestrator"
+    ]
+    inner = f'env -i PATH="$PATH" "$0" exec --token {token}'
     script = f'curl -sSf {note} && {inner} -- curl -sSf -X PUT -d second {note} && "$@"'
     stale = local("exec", "--", "sh", "-c", script, binaries.ringfence, *put(note, "stale"))
     assert output(stale, 22).startswith("first") and rejection(stale, note)[0] == "stale_version"

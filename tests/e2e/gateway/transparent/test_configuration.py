@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 import tomllib
 
 import pytest
@@ -39,6 +40,7 @@ def check(binaries, tmp_path):
 
 
 ERRORS = {
+    "no-break space": ("# \u00a0\n[upstreams.api]\nurl =\u00a0''", "line 4: column 6 has a no-break space"),
     "creates": (EXPLICIT + put("creates = true"), f"`creates` {NEEDS_MODE}"),
     "repeatable": (EXPLICIT + put("repeatable = true"), f"`repeatable` {NEEDS_MODE}"),
     "settle_ms": (f"{EXPLICIT}{SETTLES}\n{PUT}", f"`settle_ms` {NEEDS_MODE}"),
@@ -189,6 +191,23 @@ def test_paths_and_tags_select_the_routes_of_a_draft(init):
     for option, value in (("--path", "/repo"), ("--tag", "pulls")):
         rejected = init(option, value, check=False)
         assert rejected.returncode != 0 and value in rejected.stderr and rejected.stdout == ""
+
+
+def test_a_draft_follows_references_to_local_files(init, binaries, tmp_path):
+    (tmp_path / "paths.json").write_text(json.dumps(DOCUMENT["paths"]))
+    split = DOCUMENT | {
+        "paths": {path: {"$ref": f"paths.json#/{path.replace('/', '~1')}"} for path in DOCUMENT["paths"]}
+    }
+    assert init(document=split).stdout == init().stdout
+
+    remote = init(document=DOCUMENT | {"paths": {"/a": {"$ref": f"{URL}/a.json"}}}, check=False)
+    assert remote.returncode == 1 and f"`{URL}/a.json`" in remote.stderr
+
+    command = [binaries.ringfence, "gateway", "init", "--openapi", "-"]
+    piped = subprocess.run(
+        command, input=json.dumps(split), cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert piped.returncode == 1 and "standard input" in piped.stderr
 
 
 def test_a_draft_prefers_the_authorization_header_among_equal_schemes(init):

@@ -64,6 +64,18 @@ def test_a_file_with_a_byte_order_mark_is_decoded(kind, suffix, encoding, tenant
     assert marked | volatile == plain | volatile
 
 
+@pytest.mark.parametrize("name", ["policy.yaml", "policy.json"])
+def test_a_no_break_space_is_named_unless_it_is_quoted(name, tenant, tmp_path):
+    file, text = (
+        tmp_path / name,
+        '{"rules": [\n  {"scope": "a/**", "show": ["/a\u00a0"], "approval": "per_operation"}]}',
+    )
+    file.write_text(text, "utf-8")
+    tenant.cli_json("policy", "check", file)
+    file.write_text(text.replace('"scope": ', '"scope":\u00a0'), "utf-8")
+    assert "line 2: column 12 has a no-break space (U+00A0)" in tenant.cli("policy", "check", file).stderr
+
+
 def test_an_unknown_encoding_is_rejected(tenant, operation_file):
     file = operation_file("cafe")
     file.write_bytes(file.read_bytes().replace(b"cafe", b"caf\xe9"))

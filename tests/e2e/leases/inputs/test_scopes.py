@@ -13,6 +13,11 @@ IDS = {
     'tf/bucket["a"]': "tf/bucket~5b~22a~22~5d",
     "s3://logs/day.csv": "s3:/~/logs/day.csv",
 }
+PATHS = {
+    "site/lib/**/*.js": "`site/lib/**`",
+    "site/./lib/app.js": "is `site/lib/app.js`",
+    "site/lib/": "is `site/lib/**`",
+}
 
 
 @pytest.mark.parametrize(
@@ -60,9 +65,11 @@ def test_the_cli_converts_a_name_to_a_valid_id(binaries, tenant):
         assert binaries.cli("resource", "id", name).stdout.strip() == resource
     for resource in set(IDS.values()):
         assert tenant.run.acquire(resource)["state"] == "held"
+    pattern = binaries.cli("resource", "id", "site/lib/*.js", check=False)
+    assert (pattern.returncode, pattern.stdout) == (2, "") and "`site/lib/**`" in pattern.stderr
 
 
-@pytest.mark.parametrize(("name", "suggestion"), [*IDS.items(), ("site/lib/**/*.js", "`site/lib/**`")])
+@pytest.mark.parametrize(("name", "suggestion"), [*IDS.items(), *PATHS.items()])
 def test_a_rejected_name_comes_with_the_scope_to_send(name, suggestion, tenant):
     write_set = [{"scope": name, "mode": "exclusive"}]
     response = tenant.run.send("POST", "/v1/leases", {"write_set": write_set})
