@@ -186,12 +186,14 @@ def test_a_freeze_of_a_scope_or_of_everything_is_shown_until_it_is_lifted(tenant
     confirm(page, "Unfreeze", "run revoked")
     expect(banners).not_to_contain_text("incident 42")
     assert frozen() == {"release/**": "incident 43", None: "it spreads"}
+    record = audited(tenant, "unfreeze")
+    assert (record["resource"], record["reason"]) == ("release/**", "run revoked")
 
     expect(banners).to_contain_text("incident 43")
     button(content, "Unfreeze agents").click()
     confirm(page, "Unfreeze", "run revoked")
     expect(banners).to_be_empty()
-    assert (frozen(), audited(tenant, "unfreeze")["reason"]) == ({}, "run revoked")
+    assert frozen() == {}
 
     navigate(page, approval_page(operation))
     expect(content.locator(".notice")).to_have_text("Canceled: a freeze stopped it: incident 42.")
