@@ -1,6 +1,7 @@
 """A worker waits during a freeze, and then makes its write once."""
 
 from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
 
 import pytest
 
@@ -30,11 +31,17 @@ class Freeze:
         self.set(True)
 
         url = self._row.post(0)["url"].replace(self._row.id, probe)
-        headers = {"Ringfence-Grant": grant, "Idempotency-Key": probe, "If-Match": '"99"'}
-        wait_until(
-            "the guard has the freeze",
-            lambda: "frozen" in HTTP.post(url, headers=headers, json={"value": 0}).text,
-        )
+        condition = {"If-None-Match": "*"}
+
+        def is_frozen():
+            nonlocal condition
+            headers = {"Ringfence-Grant": grant, "Idempotency-Key": uuid4().hex, **condition}
+            response = HTTP.post(url, headers=headers, json={"value": 0})
+            if response.is_success:
+                condition = {"If-Match": response.headers["ETag"]}
+            return "frozen" in response.text
+
+        wait_until("the guard has the freeze", is_frozen, 10)
 
 
 @pytest.fixture
