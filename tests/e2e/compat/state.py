@@ -12,6 +12,8 @@ from .workload import Json
 VOLATILE = {"expires_in_ms", "expires_at", "waited_ms", "grant", "statement"}
 # The state has the cause, from which the API words this `detail` for each response.
 REWORDED = ("another copy may still land,", "the upstream may still apply it,")
+# Release 0.2.0 did not know this credential, which the API hides in each response.
+NOW_HIDDEN = ("github_token=b", "github_token=(hidden)")
 HIDDEN_CALL = {"$gateway": None}
 HIDDEN_PARTS = ("command", "result", "evidence", "summary", "effect")
 
@@ -58,6 +60,8 @@ def assert_preserved(old: Any, new: Any, at: str = "") -> None:
             assert_preserved(before, after, f"{at}/{index}")
     elif at.endswith("/detail") and isinstance(old, str):
         assert new in (old, old.replace(*REWORDED)), f"{at} was {old!r} and is {new!r}"
+    elif at.endswith("/$gateway/request"):
+        assert new in (old, old.replace(*NOW_HIDDEN)), f"{at} was {old!r} and is {new!r}"
     else:
         assert old == new, f"{at} was {old!r} and is {new!r}"
 
