@@ -1,5 +1,5 @@
 // The suites run in one process, so that they share a PostgreSQL server.
-import { after, before, describe } from "node:test";
+import { after, afterEach, before, describe } from "node:test";
 import { migrate } from "ringfence/guard";
 import autocommit from "./suites/autocommit.js";
 import batches from "./suites/batches.js";
@@ -42,7 +42,7 @@ import transactions from "./suites/transactions.js";
 import undeclared from "./suites/undeclared.js";
 import vectors from "./suites/vectors.js";
 import versions from "./suites/versions.js";
-import { postgres } from "./support/postgres.js";
+import { postgres, reopenRoutes } from "./support/postgres.js";
 import { TABLE } from "./support/service.js";
 
 describe("guard", { timeout: 900_000 }, () => {
@@ -51,6 +51,7 @@ describe("guard", { timeout: 900_000 }, () => {
     await migrate(postgres.pool);
     await postgres.pool.query(TABLE);
   });
+  afterEach(() => reopenRoutes());
   after(() => postgres.close());
 
   const requests = [

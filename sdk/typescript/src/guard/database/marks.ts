@@ -110,11 +110,13 @@ function query(client: object, [given, ...rest]: unknown[], original: Send): unk
     const hasCallback = rest.some((parameter) => typeof parameter === "function");
     if (!config.submit && config.callback && !hasCallback) rest = [rest[0], config.callback];
   }
+  const onResult = marks.getStore()?.commits?.note(client, typeof config === "string" ? config : config.text);
   const result = original(
     rewritten(client, config, mark !== undefined),
-    ...rest.map((parameter) => inContext(parameter, onError)),
+    ...rest.map((parameter) => inContext(parameter, onError, onResult)),
   ) as Partial<Promise<unknown>> | undefined;
 
+  if (onResult && result?.then) return result.then((value) => (onResult(value), value));
   if (!onError || result === config || !result?.catch) return result;
   return result.catch((error) => {
     onError(error);
@@ -123,11 +125,16 @@ function query(client: object, [given, ...rest]: unknown[], original: Send): unk
 }
 
 /** A busy pool calls back in the context that has released a connection, which is that of another request. */
-function inContext(parameter: unknown, onError?: Mark["onError"]): unknown {
+function inContext(
+  parameter: unknown,
+  onError?: Mark["onError"],
+  onResult?: (result: unknown) => void,
+): unknown {
   if (typeof parameter !== "function") return parameter;
   const resource = new AsyncResource("ringfence");
   return function (this: unknown, ...results: unknown[]) {
     if (results[0]) onError?.(results[0]);
+    else onResult?.(results[1]);
     return resource.runInAsyncScope(parameter as Send, this, ...results);
   };
 }
@@ -136,7 +143,6 @@ function rewritten(client: object, config: string | Config, isMarked: boolean): 
   const text = typeof config === "string" ? config : textOf(client, config);
   if (typeof text !== "string") return config;
   if (isMarked) marks.getStore()?.onStatement?.(text);
-  else marks.getStore()?.commits?.note(client, text);
   if (typeof config === "string") return isMarked ? COMMENT + text : config;
 
   // A prepared statement keeps its text, so it needs a second name. PostgreSQL compares only 63 bytes of a name.

@@ -164,7 +164,11 @@ async function keysOf<Command, Context>(
  * request could find the effect still in progress. A body above `maxBytes` is left out of the copy.
  */
 export function endWithResponse(res: ServerResponse, maxBytes: number, end: EndEffect): void {
-  const original = { writeHead: res.writeHead, write: res.write, end: res.end } as Record<string, Method>;
+  const original = {
+    writeHead: res.writeHead.bind(res) as Method,
+    write: res.write.bind(res) as Method,
+    end: res.end.bind(res) as Method,
+  };
   const chunks: Buffer[] = [];
   let size = 0;
   let headers: GuardResponse["headers"] | undefined;
@@ -184,23 +188,25 @@ export function endWithResponse(res: ServerResponse, maxBytes: number, end: EndE
     size += chunks.at(-1)!.length;
   };
 
-  const restore = override(res, {
+  override(res, {
     writeHead: (...parameters: unknown[]) => {
       const given = parameters.at(-1);
       noteHeaders(
         typeof given === "object" && !Array.isArray(given) ? (given as OutgoingHttpHeaders) : undefined,
       );
-      return original.writeHead!.apply(res, parameters);
+      return original.writeHead(...parameters);
     },
-    write: (...parameters: unknown[]) => (noteChunk(parameters), original.write!.apply(res, parameters)),
+    write: (...parameters: unknown[]) => (noteChunk(parameters), original.write(...parameters)),
     end: (...parameters: unknown[]) => {
+      if (res.writableEnded) return res;
       noteChunk(parameters);
-      restore();
-      // Meanwhile, the framework must take the response for sent.
-      const resume = override(res, { end: () => res, headersSent: true, writableEnded: true });
+
+      // Meanwhile, the application must take the response for sent. Its head leaves only with the body.
+      if (!res.headersSent) res.writeHead(res.statusCode);
+      const resume = override(res, { writableEnded: true });
       const body = size > maxBytes ? undefined : Buffer.concat(chunks);
       end({ status: res.statusCode, headers, body })
-        .then(() => (resume(), original.end!.apply(res, parameters)))
+        .then(() => (resume(), original.end(...parameters)))
         .catch((error: Error) => res.destroy(error));
       return res;
     },

@@ -4,7 +4,7 @@ import { createHash, randomUUID } from "node:crypto";
 import { Guard } from "ringfence/guard";
 import { canonicalJson, fingerprint } from "../../../dist/common/fingerprint.js";
 import { EXPRESS } from "./frameworks.js";
-import { postgres } from "./postgres.js";
+import { postgres, reopenRoutes } from "./postgres.js";
 import { Issuer, listen, newKey } from "./service.js";
 
 const TABLES = `
@@ -91,6 +91,7 @@ export async function serveDevices(
   { framework = EXPRESS, route, work = remove, open, usual, setup, ...options } = {},
 ) {
   const pool = options.pool ?? (await devicesPool());
+  await reopenRoutes(await devicesPool());
   const settings = { pool, jwks: issuer.jwks, agent: () => "bot", onError() {}, ...options };
   const guard = await Guard.connect(settings);
   t.after(() => guard.close());

@@ -6,7 +6,7 @@ import express from "express";
 import { Guard } from "ringfence/guard";
 import { localGrants } from "ringfence/testing";
 import { EXPRESS } from "./frameworks.js";
-import { postgres } from "./postgres.js";
+import { postgres, reopenRoutes } from "./postgres.js";
 import { Issuer, listen, newKey } from "./service.js";
 
 const TABLES = `
@@ -78,8 +78,7 @@ export async function serveNotes(t, { framework = EXPRESS, route, work, before, 
   const text = async (id) => (await sql("SELECT text FROM notes WHERE id = $1", id)).rows[0]?.text;
   const id = randomUUID();
   await sql("INSERT INTO notes VALUES ($1, 'a')", id);
-  // Each test has its own handler under the same route.
-  await sql("UPDATE ringfence.history SET repeated_commits = '{}' WHERE repeated_commits <> '{}'");
+  await reopenRoutes(shared);
 
   const style = STYLES[framework.name];
   const handler = (work) =>

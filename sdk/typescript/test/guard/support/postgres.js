@@ -75,3 +75,8 @@ export class Postgres {
 
 /** The server that all suites share. */
 export const postgres = new Postgres();
+
+/** Opens the routes that have committed twice, because each test has its own handler under the same route. */
+export function reopenRoutes(pool = postgres.pool) {
+  return pool.query("UPDATE ringfence.history SET repeated_commits = '{}' WHERE repeated_commits <> '{}'");
+}

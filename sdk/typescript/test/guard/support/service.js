@@ -4,7 +4,7 @@ import { Guard } from "ringfence/guard";
 import { fingerprint } from "../../../dist/common/fingerprint.js";
 import { signToken } from "../../../dist/guard/cluster/jws.js";
 import { EXPRESS } from "./frameworks.js";
-import { postgres } from "./postgres.js";
+import { postgres, reopenRoutes } from "./postgres.js";
 
 export const TABLE = `CREATE TABLE items (id text PRIMARY KEY, version bigint NOT NULL, value text,
   parent text REFERENCES items DEFERRABLE INITIALLY DEFERRED)`;
@@ -112,6 +112,7 @@ export async function serve(
   const errors = [];
   const onError = (error) => errors.push(error);
   await forgetClusters();
+  await reopenRoutes();
   const guard = await Guard.connect({ pool: postgres.pool, jwks: issuer.jwks, onError, ...options });
   t.after(() => guard.close());
   const routes = framework.guardRoutes(app, guard);

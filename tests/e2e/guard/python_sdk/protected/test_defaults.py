@@ -23,7 +23,8 @@ from .store import PATH, RESOURCE, models
 DEFAULTS = {
     "conflicts": "human",
     "versioned": True,
-    **dict.fromkeys(("creates", "previews", "escape", "alone", "form", "protected", "atomic"), False),
+    **dict.fromkeys(("creates", "previews", "escape", "alone", "form", "protected"), False),
+    "atomic": None,
     **dict.fromkeys(("positions", "disregards_independent", "summary", "text_keys"), False),
     **dict.fromkeys(("validate", "command", "business_key", "effect", "idle_timeout", "add_actions")),
     **dict.fromkeys(("command_headers", "ignore", "further_actions", "covers"), ()),

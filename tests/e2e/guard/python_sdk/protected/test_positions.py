@@ -324,8 +324,13 @@ def test_a_preview_and_a_request_for_approval_have_the_positions(guard, grants, 
 
 def test_a_conflict_under_a_handler_that_writes_nothing_is_no_unknown_outcome(guard, note):
     """An ORM skips its UPDATE if a person has just set the same value."""
+
+    def load_and_skip(write):
+        write.db.execute("SELECT FROM notes")
+        note.sql(EDIT)
+
     headers = based_on(note, guard.read_position())
-    assert result(note.write(headers, lambda write: note.sql(EDIT), **CHECKED)) == (503, "busy")
+    assert result(note.write(headers, load_and_skip, **CHECKED)) == (503, "busy")
     assert result(note.write(headers, **CHECKED)) == STALE
     assert result(note.write(headers | {POSITION: guard.read_position()}, **CHECKED)) == CREATED
 

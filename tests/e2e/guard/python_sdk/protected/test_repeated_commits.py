@@ -7,6 +7,7 @@ import psycopg
 import pytest
 from ringfence.guard._database.commit_counts import CommitCount, counting, watch_commits
 from ringfence.guard._database.database import entered, resolved
+from sqlalchemy.exc import IntegrityError
 
 from .store import ANN, STACKS, Entry, set_price
 from .support import result
@@ -60,11 +61,14 @@ async def test_a_persons_commits_are_counted_on_each_driver(db, note):
         async with entered(db.transaction() if hasattr(db, "pgconn") else db.begin()):
             await run(db, query.format(id=note.id))
 
+    note.sql("CREATE TABLE IF NOT EXISTS links (id int REFERENCES notes DEFERRABLE INITIALLY DEFERRED)")
     watch_commits()
     noted = []
     with counting(CommitCount(lambda: noted.append(True))):
         await commit(APPEND)
         await commit("SELECT 1")
+        with pytest.raises((IntegrityError, psycopg.IntegrityError)):
+            await commit("INSERT INTO links VALUES (-1)")
         await run(db, APPEND.format(id=note.id))
         await resolved(db.rollback())
         await resolved(db.commit())

@@ -121,7 +121,7 @@ def _watch_psycopg() -> None:
 
 @functools.cache
 def _watch_sqlalchemy() -> None:
-    from sqlalchemy import Connection, Engine, event
+    from sqlalchemy import Connection, Engine, RootTransaction, event
     from sqlalchemy.orm import Session
 
     # A session takes another connection after each commit, and its first one before the handler.
@@ -140,9 +140,12 @@ def _watch_sqlalchemy() -> None:
             if _CHANGE.match(statement):
                 count.note_change(owner_of(connection))
 
-    def note_commit(connection: Connection) -> None:
+    # The event `commit` comes too early, because the commit can still fail.
+    @functools.wraps(plain_commit := RootTransaction.commit)
+    def commit(transaction: RootTransaction) -> None:
+        plain_commit(transaction)
         if count := current_count():
-            count.note_commit(owner_of(connection))
+            count.note_commit(owner_of(transaction.connection))
 
     def note_rollback(connection: Connection) -> None:
         if count := current_count():
@@ -150,5 +153,5 @@ def _watch_sqlalchemy() -> None:
 
     event.listen(Session, "after_begin", note_session)
     event.listen(Engine, "before_cursor_execute", note_statement)
-    event.listen(Engine, "commit", note_commit)
     event.listen(Engine, "rollback", note_rollback)
+    RootTransaction.commit = commit  # type: ignore[method-assign,assignment]

@@ -352,7 +352,7 @@ def count_durable_blocks() -> None:
         elif vars(block)["durable"]:
             count.note_commit(connection.connection)
 
-    transaction.Atomic.__exit__ = exit_block  # type: ignore[method-assign,assignment]
+    transaction.Atomic.__exit__ = exit_block  # type: ignore[method-assign]
 
 
 @functools.cache

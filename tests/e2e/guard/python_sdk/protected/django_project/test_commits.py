@@ -80,7 +80,7 @@ urlpatterns = [
     path("<int:id>/plain", declared(atomic=False)),
     path("<int:id>/undecided", declared()),
     path("<int:id>/atomic", declared(atomic=True)),
-    path("<int:id>/api", api_view(["PUT"])(declared())),
+    path("<int:id>/api", api_view(["PUT"])(declared(atomic=False))),
     path("get", unchecked),
     path("api-get", api_view(["GET"])(unchecked)),
     path("stream", lambda request: StreamingHttpResponse(append() for _ in range(1))),

@@ -64,5 +64,6 @@ class Effects(TransactionTestCase):
             POSITION: shared.read_position(),
         }
         for headers, status in (({}, 200), ({}, 200), (agent, 412)):
-            response = self.client.post(f"/{note.id}/shared", headers=headers | {"Idempotency-Key": "once"})
+            keyed = headers | {"Idempotency-Key": "once"}
+            response = self.client.post(f"/{note.id}/shared", {}, "application/json", headers=keyed)
             assert (response.status_code, len(payments)) == (status, 1)
