@@ -25,7 +25,8 @@ def vectors(name: str) -> Any:
 
 GRANTS = vectors("grants")
 JWKS = GRANTS["jwks"]
-ROUTE = Route("item/{id}", "put", previews=True)
+# All tests share the route, which a second commit would otherwise close.
+ROUTE = Route("item/{id}", "put", previews=True, atomic=False)
 _KEY = Ed25519PrivateKey.from_private_bytes(b"\x01" * 32)
 CONCEALED = {"hmac": ANY}
 """Equals the form in which a command has any credential."""
