@@ -17,7 +17,8 @@ def agent(request: Request) -> str | None:
 
 
 guard = Guard(_orders.DATABASE_URL, jwks=_orders.JWKS, agent=agent)
-shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=False))
+# On a session, `inner_route` commits twice.
+shared = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=False, atomic=False))
 checked = if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=True))
 app = FastAPI(lifespan=guard.lifespan if IS_GUARDED else None)
 if IS_GUARDED:
