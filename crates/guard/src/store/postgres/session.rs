@@ -91,8 +91,10 @@ impl<S: Session> Transaction for S {
             return Ok(fast_path::local_verdict(admission));
         };
 
-        if results["other_account"] == true {
-            let detail = "another account has used this idempotency key; use a new key";
+        // The record of another account or of a person does not reveal its state.
+        if results["error"] == "fingerprint_conflict" && results["state"].is_null() {
+            let other_account = "another account has used this idempotency key; use a new key";
+            let detail = results["detail"].as_str().unwrap_or(other_account);
             return Err(Problem::new(ErrorCode::FingerprintConflict, detail).into());
         }
 
