@@ -54,7 +54,8 @@ impl LookAlike {
     /// Finds a character that TOML and JSON allow only in a string or a comment. Call it if the parser has failed.
     #[must_use]
     pub fn in_toml_or_json(text: &str) -> Option<Self> {
-        let is_invalid = |character: char| !matches!(character, ' '..='~' | '\t' | '\n' | '\r');
+        let is_invalid =
+            |character: char| character == '`' || !matches!(character, ' '..='~' | '\t' | '\n' | '\r');
         Self::at(text, outside_strings(text, is_invalid)?)
     }
 
@@ -71,6 +72,7 @@ impl LookAlike {
             (_, Some(Kind::Quote)) => ("a typographic quote", "replace it with a straight one"),
             (_, Some(Kind::Dash)) => ("a typographic dash", "replace it with `-`"),
             (_, Some(Kind::FullWidth)) => ("a full-width character", "retype it in ASCII"),
+            ('`', None) => ("a backtick", "remove the Markdown around the file's text"),
             (other, None) if other.is_control() => ("a control character", "delete it"),
             (_, None) => ("a character that is not ASCII", "retype it"),
         };
@@ -139,6 +141,7 @@ mod tests {
             ("a = \"\u{e9}\"\nb =\u{a0}1", "line 2: column 4 has a no-break space (U+00A0)"),
             ("a = \u{201c}x\u{201d}", "line 1: column 5 has a typographic quote (U+201C)"),
             ("a = \"\u{e9}\u{201d}\nb = \"\"", "line 1: column 7 has a typographic quote (U+201D)"),
+            ("```toml\na = 1\n```", "line 1: column 1 has a backtick"),
             ("a = 1\n\u{feff}[b]", "line 2: column 1 has a byte-order mark"),
             ("n\u{43e}de = 1", "line 1: column 2 has a character that is not ASCII (U+043E)"),
             ("{\"a\\\\\":\u{200b}1}", "line 1: column 8 has a zero-width space"),
