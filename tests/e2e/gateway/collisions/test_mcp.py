@@ -93,39 +93,33 @@ TABLES, COLUMNS = ("list_tables", {}), ("describe_table", {"table_name": "accoun
 LIST = ("list_directory", {"path": "."})
 MOVE = ("move_file", {"source": "plan.txt", "destination": "moved.txt"})
 READS = [select(1), TABLES, COLUMNS, read()]
-ONLY_RUNS = {
-    "outside": NOT_PROTECTED,
-    "note": "The gateway calls no tool by itself, so it knows only the changes that runs make.",
-}
+UNREAD = {"outside": NOT_PROTECTED, "note": "The agent has made no read that the gateway could repeat."}
 COARSE = {
     "direct": SAFE,
-    "outside": SAFE,
-    "note": "The gateway cannot tell what a call changes, so any write by another run requires a new read.",
+    "note": "The gateway cannot tell what a call changes, so a change of what the agent has read, or any write by "
+    "another run, requires a new read.",
 }
 
 READS_100 = ("Reads 100 with `read_query`", [select(1)])
 WRITES_110 = ("Writes 110", [update(110)], balance(110, 115))
 SQLITE_ROWS = [
-    row(READS_100, WRITES_110, ("Writes 105", [update(105)], balance(105)), **ONLY_RUNS),
+    row(READS_100, WRITES_110, ("Writes 105", [update(105)], balance(105))),
     row(
         READS_100,
         WRITES_110,
         ("`list_tables`, and writes 105", [TABLES, update(105)], balance(105)),
-        **ONLY_RUNS,
-        in_ci=[Case.RUN],
+        in_ci=[Case.OUTSIDE],
     ),
     row(
         ("`list_tables`, `describe_table`, and reads 100", [TABLES, COLUMNS, select(1)]),
         WRITES_110,
         ("`describe_table`, and writes 105", [COLUMNS, update(105)], balance(105)),
-        **ONLY_RUNS,
     ),
     row(
         READS_100,
         WRITES_110,
         ("Reads again, and adds 5", [select(1), update("balance + 5")], balance(105, 115)),
         direct=SAFE,
-        outside=SAFE,
         note="The second read could be a tool's own, so it counts only after a rejection.",
     ),
     row(READS_100, WRITES_110, ("Adds 5 in SQL", [update("balance + 5")], balance(105, 115)), **COARSE),
@@ -133,7 +127,6 @@ SQLITE_ROWS = [
         READS_100,
         WRITES_110,
         ("Queries another row, and writes 105", [select(2), update(105)], balance(105)),
-        **ONLY_RUNS,
     ),
 ]
 
@@ -141,20 +134,18 @@ READS_FILE = ("`read_text_file`", [read()])
 EDITS_LINE = ("Reads the file, and edits a line", [read(), edit("first", "theirs")], stored("theirs"))
 OVERWRITES = ("`write_file`", [write("mine")], stored("mine"))
 FILESYSTEM_ROWS = [
-    row(READS_FILE, EDITS_LINE, OVERWRITES, **ONLY_RUNS),
+    row(READS_FILE, EDITS_LINE, OVERWRITES),
     row(
         READS_FILE,
         EDITS_LINE,
         ("`list_directory`, and `write_file`", [LIST, write("mine")], stored("mine")),
-        **ONLY_RUNS,
     ),
     row(
         READS_FILE,
         EDITS_LINE,
         ("Reads another file, and `write_file`", [read("other.txt"), write("mine")], stored("mine")),
-        **ONLY_RUNS,
     ),
-    row(("Writes a draft", [write("first draft")]), EDITS_LINE, OVERWRITES, **ONLY_RUNS),
+    row(("Writes a draft", [write("first draft")]), EDITS_LINE, OVERWRITES, **UNREAD),
     row(
         READS_FILE,
         EDITS_LINE,
@@ -173,6 +164,7 @@ FILESYSTEM_ROWS = [
         READS_FILE,
         ("Writes another file", [write("theirs", "other.txt")], stored("theirs")),
         OVERWRITES,
+        outside=SAFE,
         **COARSE,
     ),
 ]
