@@ -413,10 +413,9 @@ fn of_write(refusal: &WriteRefusal) -> String {
             reread(change)
         ),
         WriteCause::OtherResponse(change) if !change.tools.is_empty() => format!(
-            "{resource} was changed outside ringfence, because this now has another result: {}; {}. If a tool's result \
-             changes by itself, the operator must set `unseen_changes = \"warn\"` for the server",
-            change.fields.join(", ").replace(char::is_control, " "),
-            reread(change)
+            "{resource} has changed since this run read it; repeat exactly these calls, and redo the change: {}. If a \
+             tool's result changes by itself, the operator must set `unseen_changes = \"warn\"` for the server",
+            change.fields.join(", ").replace(char::is_control, " ")
         ),
         WriteCause::OtherResponse(change) => format!(
             "{}; {REREAD}. If its content changes by itself, set `stale_check = false` on the route of this write",
@@ -438,7 +437,9 @@ fn of_write(refusal: &WriteRefusal) -> String {
             "{resource} has changed since this write was shown for approval; read it, and send the write for a new approval"
         ),
         WriteCause::Unread => {
-            format!("this run has not read {resource}; read it through the gateway before writing it")
+            format!(
+                "this run has not read {resource}; read it through the gateway before writing it, and redo the change"
+            )
         }
         WriteCause::LeaseLost(lease, reason) => {
             format!("this run lost its lease {lease} ({reason}); acquire a lease on {resource}, {REREAD}")

@@ -588,56 +588,53 @@ fn request_record(
     who: Option<&Identity>,
 ) -> AuditRecord {
     let asked = |event, method: &str, route: &str| http_record(at, event, method, route);
+    let post = |event, route: &str| asked(event, "POST", route);
     match operation {
-        RequestKind::CreateRun { id, .. } => {
-            AuditRecord { run: Some(id), ..asked("run.create", "POST", "/v1/runs") }
-        }
+        RequestKind::CreateRun { id, .. } => AuditRecord { run: Some(id), ..post("run.create", "/v1/runs") },
         RequestKind::EndRun { run, revoke, reason } => {
             let (event, route) = if revoke {
                 ("run.revoke", "/v1/runs/{run}/revoke")
             } else {
                 ("run.end", "/v1/runs/{run}/end")
             };
-            AuditRecord { run: Some(run), reason: reason_text(Some(reason)), ..asked(event, "POST", route) }
+            AuditRecord { run: Some(run), reason: reason_text(Some(reason)), ..post(event, route) }
         }
         RequestKind::Freeze(request) => freeze_record(at, &request),
         RequestKind::Unfreeze(request) => unfreeze_record(at, *request),
         RequestKind::ExtendRun { run, by_ms } => AuditRecord {
             run: Some(run),
             reason: Some(format!("by {by_ms} ms")),
-            ..asked("run.extend", "POST", "/v1/runs/{run}/extend")
+            ..post("run.extend", "/v1/runs/{run}/extend")
         },
         RequestKind::Acquire { run, write_set, break_glass, .. } => {
             let event = if break_glass.is_some() { "lease.break_glass" } else { "lease.acquire" };
             let reason = reason_text(break_glass.map(|emergency| emergency.reason));
-            let mut record = AuditRecord { run, reason, ..asked(event, "POST", "/v1/leases") };
+            let mut record = AuditRecord { run, reason, ..post(event, "/v1/leases") };
             set_resources(&mut record, &write_set);
             record
         }
         RequestKind::Renew { lease, .. } => {
-            AuditRecord { lease: Some(lease), ..asked("lease.renew", "POST", "/v1/leases/{lease}/renew") }
+            AuditRecord { lease: Some(lease), ..post("lease.renew", "/v1/leases/{lease}/renew") }
         }
-        RequestKind::RenewMany { .. } => asked("lease.renew_many", "POST", "/v1/leases/renew"),
+        RequestKind::RenewMany { .. } => post("lease.renew_many", "/v1/leases/renew"),
         RequestKind::Heartbeat { run, .. } => {
-            AuditRecord { run: Some(run), ..asked("run.heartbeat", "POST", "/v1/runs/{run}/heartbeat") }
+            AuditRecord { run: Some(run), ..post("run.heartbeat", "/v1/runs/{run}/heartbeat") }
         }
         RequestKind::Release { lease } => {
             AuditRecord { lease: Some(lease), ..asked("lease.release", "DELETE", "/v1/leases/{lease}") }
         }
-        RequestKind::Cancel { run, .. } => {
-            AuditRecord { run, ..asked("lease.cancel", "POST", "/v1/leases/cancel") }
-        }
+        RequestKind::Cancel { run, .. } => AuditRecord { run, ..post("lease.cancel", "/v1/leases/cancel") },
         RequestKind::RevokeLease { lease, fence, reason } => AuditRecord {
             lease: Some(lease),
             fence: Some(fence),
             reason: reason_text(Some(reason)),
-            ..asked("lease.revoke", "POST", "/v1/leases/{lease}/revoke")
+            ..post("lease.revoke", "/v1/leases/{lease}/revoke")
         },
         RequestKind::CreateToken { id, tenant, role, .. } => AuditRecord {
             tenant,
             token: Some(id),
             reason: (role == ringfence_protocol::api::TokenRole::Gateway).then(|| "role gateway".to_owned()),
-            ..asked("token.create", "POST", "/v1/tokens")
+            ..post("token.create", "/v1/tokens")
         },
         RequestKind::RevokeToken { id } => {
             AuditRecord { token: Some(id), ..asked("token.revoke", "DELETE", "/v1/tokens/{token}") }
@@ -650,7 +647,7 @@ fn request_record(
         RequestKind::Session(request) => match *request {
             SessionRequest::Create(session) => AuditRecord {
                 reason: session.is_code.then(|| "one-time code".to_owned()),
-                ..asked("session.create", "POST", "/v1/sessions")
+                ..post("session.create", "/v1/sessions")
             },
             SessionRequest::End(_) => asked("session.end", "DELETE", "/v1/sessions/current"),
         },

@@ -42,22 +42,29 @@ pub(super) async fn run(context: Context<'_>, server: &Mcp) -> Result<Reply, Pro
     let (reply, mask) = (server.read(context).await?, secrets.mask());
     let (Reply::Result(text) | Reply::Error(text)) = &reply;
     let masked = mask.json(text).ok_or_else(|| has_secret(call.name))?;
-    let tool_result = tool_result::of(call, &reply);
-    let Reply::Result(text) = reply else { return Ok(Reply::Error(masked)) };
-    let result = Object::parse(&text).filter(is_complete).ok_or_else(|| {
-        unavailable(
-            "the server responded with a task or a request for input, which the gateway does not support",
-        )
-    })?;
-    let is_error = result.value("isError") == true;
-    if !is_error && masked != text {
-        return Err(has_secret(call.name));
+    let tool_result = tool_result::of(call, &reply).filter(|_| needs_observations(call));
+
+    let (reply, is_read) = if let Reply::Result(text) = &reply {
+        let result = Object::parse(text).filter(is_complete).ok_or_else(|| {
+            unavailable(
+                "the server responded with a task or a request for input, which the gateway does not support",
+            )
+        })?;
+        let is_error = result.value("isError") == true;
+        if !is_error && masked != *text {
+            return Err(has_secret(call.name));
+        }
+        (Reply::Result(masked), !is_error || shows_absence(call, &result))
+    } else {
+        (Reply::Error(masked), false)
+    };
+    if !is_read && tool_result.is_none() {
+        return Ok(reply);
     }
-    if is_error && !shows_absence(call, &result) {
-        return Ok(Reply::Result(masked));
-    }
+
+    let kind = if is_read { ReadKind::Read } else { ReadKind::UncheckedProbe };
     let records = reads.into_iter().flatten().filter_map(|sample| {
-        let read = Observation::new(sample.resource.clone(), ReadKind::Read, ObjectState::Unknown);
+        let read = Observation::new(sample.resource.clone(), kind.clone(), ObjectState::Unknown);
         let read = Observation {
             tool: call.route.tool.clone(),
             covers_parts: true,
@@ -70,5 +77,5 @@ pub(super) async fn run(context: Context<'_>, server: &Mcp) -> Result<Reply, Pro
     let sends: Vec<_> = records.map(|record| record.send(cluster.client)).collect();
     let sent = stream::iter(sends).buffered(MAX_CONCURRENT_CHECKS).try_collect::<()>().await;
     sent.map_err(|error| rejection(&error))?;
-    Ok(Reply::Result(masked))
+    Ok(reply)
 }

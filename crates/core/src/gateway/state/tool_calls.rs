@@ -10,8 +10,8 @@ const CALL_BYTES: usize = 64;
 pub(crate) struct ToolCall {
     /// See [`ToolResult::call`].
     pub(crate) text: Arc<str>,
-    /// The digest of the result that the run knows, or `None` if a rejection has shown that to be outdated.
-    pub(crate) digest: Option<u64>,
+    /// The digest of the result that the run knows.
+    pub(crate) digest: u64,
     /// Orders the calls of all tools of one run.
     pub(crate) serial: u64,
 }
@@ -23,7 +23,7 @@ impl ToolCall {
     }
 
     pub(crate) fn differs_from(&self, results: &[ToolResult]) -> bool {
-        self.digest_in(results).is_some_and(|digest| Some(digest) != self.digest)
+        self.digest_in(results).is_some_and(|digest| digest != self.digest)
     }
 }
 
@@ -47,25 +47,16 @@ impl ToolCalls {
     /// Returns the calls after a read. With `keeps_result`, the run may still write from an earlier result of it.
     pub(crate) fn after_read(&self, read: &ToolResult, serial: u64, keeps_result: bool) -> Self {
         let earlier = self.iter().find(|call| *call.text == *read.call).filter(|_| keeps_result);
-        let digest = earlier.map_or(Some(read.digest), |call| call.digest);
+        let digest = earlier.map_or(read.digest, |call| call.digest);
 
-        // A model need not repeat an outdated call with the same arguments, so any read of the tool replaces it.
-        let others = self.iter().filter(|call| *call.text != *read.call && call.digest.is_some());
-        let mut calls: Vec<_> = others.cloned().collect();
+        let mut calls: Vec<_> = self.iter().filter(|call| *call.text != *read.call).cloned().collect();
         calls.push(ToolCall { text: read.call.as_str().into(), digest, serial });
         Self(calls.split_off(calls.len().saturating_sub(MAX_REPEATED_CALLS)))
     }
 
     /// Returns the calls that the gateway has repeated after the run's own write. That may have changed any other.
     pub(crate) fn after_write(&self, results: &[ToolResult]) -> Self {
-        let repeated =
-            |call: &ToolCall| Some(ToolCall { digest: Some(call.digest_in(results)?), ..call.clone() });
+        let repeated = |call: &ToolCall| Some(ToolCall { digest: call.digest_in(results)?, ..call.clone() });
         Self(self.iter().filter_map(repeated).collect())
-    }
-
-    pub(crate) fn outdate(&mut self, is_outdated: impl Fn(&ToolCall) -> bool) {
-        for call in self.0.iter_mut().filter(|call| is_outdated(call)) {
-            call.digest = None;
-        }
     }
 }

@@ -102,8 +102,9 @@ impl State {
             return !old.is_blind()
                 || others.any(|record| record.is_informed || record.reach == Reach::Fields);
         }
-        let has_other_result =
-            old.tool_calls.iter().any(|call| call.differs_from(result.map_or(&[], core::slice::from_ref)));
+        // A rejection can name several calls, which the run repeats one after another.
+        let result = result.filter(|_| !old.follows_conflict).map_or(&[][..], core::slice::from_ref);
+        let has_other_result = old.tool_calls.iter().any(|call| call.differs_from(result));
         (differs(&old.state, &new.state) || has_other_result)
             && !changes.iter().any(|record| is_missing_from(old, record))
     }

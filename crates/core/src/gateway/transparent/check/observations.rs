@@ -17,7 +17,7 @@ use alloc::{format, vec::Vec};
 use ringfence_protocol::{
     ResourceId, RunId, Scope, Tenant,
     api::RunState,
-    gateway::{CheckRules, CheckStatus, GatewayObservations, ObjectState, Observation, ReadKind},
+    gateway::{CheckRules, CheckStatus, GatewayObservations, ObjectState, Observation, ReadKind, ToolResult},
 };
 
 /// Returns the basis after a response that delivers content. `new` is what the response alone would set.
@@ -147,6 +147,9 @@ impl State {
         };
 
         if matches!(kind, ReadKind::Unchecked | ReadKind::UncheckedProbe) {
+            if let Some(result) = tool_result {
+                self.gateway.observe_failed_call(owner, resource, &new, result);
+            }
             return;
         }
         let Some(bases) = self.gateway.bases().of(run) else { return };
@@ -243,6 +246,24 @@ impl State {
 }
 
 impl Gateway {
+    /// A failed call is not a read. But if a rejection has asked for that call, its error is all that the run can see.
+    fn observe_failed_call(
+        &mut self,
+        owner: Owner<'_>,
+        resource: &ResourceId,
+        new: &Basis,
+        result: &ToolResult,
+    ) {
+        let key = BasisKey::Object(resource.as_str().into(), new.tool.clone());
+        let is_asked = |basis: &&Basis| {
+            basis.follows_conflict && basis.tool_calls.iter().any(|call| *call.text == *result.call)
+        };
+        if let Some(basis) = self.bases().of(owner.1).and_then(|it| it.get(&key)).filter(is_asked).cloned() {
+            let tool_calls = basis.tool_calls.after_read(result, new.serial, false);
+            self.bases_mut().put(owner, key, Basis { tool_calls, ..basis });
+        }
+    }
+
     /// Returns the version of a read that begins now. From then on, the tenant's direct operations are recorded too.
     pub(crate) fn sample_version(&mut self, tenant: &Tenant) -> u64 {
         self.open_change_log(tenant);

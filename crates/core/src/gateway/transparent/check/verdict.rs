@@ -372,10 +372,6 @@ impl State {
         let mut captured = write.bases.iter().filter(|(own, _)| *own == finding.position);
         let has_seen = captured.any(|(own, it)| self.may_have_seen_current(write, *own, &it.copies));
         basis.copies.add_write();
-        // Another run's write may have changed the result of any call.
-        basis
-            .tool_calls
-            .outdate(|call| finding.rule != Rule::OtherResult || call.differs_from(write.tool_results()));
         match rules.edit.body {
             Some(body) if has_seen => basis.copies.add_informed_body(body),
             Some(body) => basis.copies.add_stale_body(body),
