@@ -22,7 +22,7 @@
 -- resource that still has the version of its direct read does not conflict. If the version differs, the position decides.
 --
 -- A write adds these to the settings of section 10:
---   ringfence.writer             The ID for its change records. While it is set, nothing is compacted, which would drop that ID.
+--   ringfence.writer             The ID for its change records.
 --   ringfence.checks_positions   `on` if the triggers must note every row, also one of the subject or one that keeps its values.
 
 -- One row with the time at which the guard noticed the last recovery. PostgreSQL empties an unlogged table in every crash recovery and
@@ -621,7 +621,7 @@ BEGIN
 END $$;
 
 -- Returns whether a resource is at a version, apart from the changes of this transaction's writes. A sum or a new layout that this
--- transaction has recorded has no writer and counts, because it stands for the changes of others.
+-- transaction has recorded counts, because it stands for the changes of other transactions.
 CREATE FUNCTION ringfence.is_at_version(item ringfence.written_resource, version text) RETURNS boolean
 LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
@@ -641,7 +641,7 @@ BEGIN
     END IF;
 
     own_weight := (SELECT coalesce(sum(weight), 0) FROM ringfence.changes
-        WHERE resource = item.resource AND transaction_id = ANY (ringfence.earlier_ids() || own_id) AND writer = own_writer);
+        WHERE resource = item.resource AND transaction_id = ANY (ringfence.earlier_ids() || own_id) AND writer = own_writer AND newest_merged_id IS NULL);
     RETURN ((ringfence.sum_changes(item.resource, families)).version - own_weight)::text = version;
 END $$;
 

@@ -215,6 +215,87 @@ BEGIN
             (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.compact_once(of_resource text, own_id bigint, independent boolean DEFAULT NULL) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+DECLARE
+    last_id bigint := txid_snapshot_xmax(txid_current_snapshot());
+    first_id bigint;
+    newest_id bigint;
+    places tid[];
+BEGIN
+    SELECT transaction_id INTO newest_id FROM ringfence.changes WHERE resource = of_resource ORDER BY transaction_id DESC LIMIT 1;
+    IF NOT FOUND OR newest_id = own_id THEN
+        RETURN;
+    ELSIF newest_id > own_id THEN
+        IF EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id) THEN
+            RETURN;
+        END IF;
+    END IF;
+
+    SELECT transaction_id - 256 INTO first_id FROM (
+        SELECT transaction_id, weight, is_independent FROM ringfence.changes WHERE resource = of_resource AND transaction_id <= last_id
+        ORDER BY transaction_id DESC LIMIT 1000) AS newest
+    WHERE weight > 1 AND is_independent IS NOT DISTINCT FROM independent LIMIT 1;
+    first_id := coalesce(first_id, 0);
+    places := ARRAY(SELECT ctid FROM ringfence.changes WHERE resource = of_resource AND transaction_id BETWEEN first_id AND last_id
+        AND is_independent IS NOT DISTINCT FROM independent ORDER BY transaction_id DESC LIMIT 1000);
+    IF cardinality(places) < 8 THEN
+        RETURN;
+    END IF;
+
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM ringfence.merge_records(places);
+        RETURN;
+    END IF;
+
+    IF current_setting('ringfence.has_compacted', true) = 'on' THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('ringfence.has_compacted', 'on', true);
+    BEGIN
+        PERFORM ringfence.merge_records(places);
+    EXCEPTION WHEN serialization_failure THEN
+        RETURN;
+    END;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.compact(
+    of_resource text, max_records integer DEFAULT NULL, first_id bigint DEFAULT 0, last_id bigint DEFAULT 9223372036854775807,
+    independent boolean DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    present_id bigint := txid_snapshot_xmax(txid_current_snapshot());
+BEGIN
+    PERFORM ringfence.merge_records(array_agg(place)) FROM (
+        SELECT place, writer, first_value(writer) OVER (ORDER BY id > present_id, id DESC) AS newest_writer
+        FROM (
+            SELECT ctid AS place, writer, coalesce(newest_merged_id, transaction_id) AS id FROM ringfence.changes
+            WHERE resource = of_resource AND transaction_id BETWEEN first_id AND last_id AND is_independent IS NOT DISTINCT FROM independent
+            ORDER BY transaction_id DESC LIMIT max_records) AS records) AS compared
+    GROUP BY newest_writer, (writer = newest_writer) IS TRUE HAVING newest_writer IS NULL OR count(*) > 8;
+END $$;
+
+CREATE FUNCTION ringfence.merge_records(places tid[]) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    WITH merged AS (
+        DELETE FROM ringfence.changes WHERE ctid = ANY (ARRAY(SELECT ctid FROM ringfence.changes WHERE ctid = ANY (places) FOR UPDATE SKIP LOCKED))
+        RETURNING resource, is_independent, writer, weight, coalesce(newest_merged_id, transaction_id) AS id, changed, actor, run, changed_at, newest),
+    grouped AS (
+        SELECT resource, is_independent, writer, sum(weight)::bigint AS weight, id, changed, actor, run, max(changed_at) AS changed_at, newest
+        FROM merged GROUP BY resource, is_independent, writer, id, changed, actor, run, newest),
+    summed AS (
+        SELECT resource, is_independent, sum(weight) AS weight, max(id) AS id, min(coalesce(changed_at, '-infinity')) AS changed_at,
+            CASE WHEN count(writer) = count(*) AND min(writer::text) = max(writer::text) THEN min(writer::text)::uuid END AS writer,
+            array_agg((resource, weight, id, 0, NULL, NULL, NULL, changed, actor, run, changed_at, newest)::ringfence.changes) AS records
+        FROM grouped GROUP BY resource, is_independent)
+    INSERT INTO ringfence.changes (resource, weight, transaction_id, writer, is_independent, newest_merged_id, changed_at, newest)
+    SELECT resource, weight, txid_current(), writer, is_independent, id, changed_at, (
+        SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight))
+        FROM ringfence.newest_changes(records, NULL) AS part)
+    FROM summed;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
@@ -500,6 +581,28 @@ BEGIN
     RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
         'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
             subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.is_at_version(item ringfence.written_resource, version text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+    own_writer uuid := nullif(current_setting('ringfence.writer', true), '');
+    families text[];
+    own_weight bigint;
+BEGIN
+    IF version IS NULL THEN
+        RETURN false;
+    END IF;
+
+    families := (ringfence.tables_of(item.resource)).families;
+    IF (item.family = ANY (families)) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+
+    own_weight := (SELECT coalesce(sum(weight), 0) FROM ringfence.changes
+        WHERE resource = item.resource AND transaction_id = ANY (ringfence.earlier_ids() || own_id) AND writer = own_writer AND newest_merged_id IS NULL);
+    RETURN ((ringfence.sum_changes(item.resource, families)).version - own_weight)::text = version;
 END $$;
 
 CREATE FUNCTION ringfence.folded_name(of_name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$

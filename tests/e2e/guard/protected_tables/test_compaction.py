@@ -1,0 +1,55 @@
+"""Compaction keeps a resource's records few, and changes no verdict of a run that is still writing."""
+
+import pytest
+
+from guard.sql.support import value
+
+from .shop import SHOP, STALE, checked, position
+from .support import OK, begin, version, write
+
+EDIT = "UPDATE products SET price = price + 1 WHERE id = 1;"
+SHELVE = "UPDATE stock SET shelf = shelf + 1 WHERE id = 1;"
+RECORDS = "SELECT count(*) FROM ringfence.changes WHERE resource = 'product/1'"
+WRITER, OTHER = "writer=" + "a" * 32, "writer=" + "b" * 32
+
+
+@pytest.fixture(autouse=True)
+def shop(agent):
+    agent.execute(SHOP)
+
+
+def save(agent, *items, handler=EDIT, compacts=False, **fields):
+    begin(agent, "READ COMMITTED", compacts)
+    result = write(agent, checked(*items, **fields), handler)
+    agent.execute("COMMIT")
+    return result["outcome"]
+
+
+def as_person(person, script):
+    begin(person, "READ COMMITTED", compacts=False)
+    person.execute(script + "COMMIT")
+
+
+@pytest.mark.parametrize("edit_is_seen", [True, False])
+def test_maintenance_keeps_the_writer_of_a_run_apart(agent, person, edit_is_seen):
+    as_person(person, SHELVE * 9)
+    seen = position(agent)
+    as_person(person, "" if edit_is_seen else SHELVE)
+    for _ in range(10):
+        assert save(agent, seen, WRITER, check_positions=edit_is_seen) == OK
+
+    before = version(agent, "product/1")
+    person.execute("SELECT ringfence.compact_all()")
+    assert (value(person, RECORDS), version(agent, "product/1")) == (2, before)
+    assert save(agent, seen, OTHER) == STALE
+    assert save(agent, seen, WRITER) == (OK if edit_is_seen else STALE)
+
+
+def test_a_sum_of_own_changes_does_not_offset_those_of_others(agent, person):
+    for _ in range(9):
+        assert save(agent, position(agent), WRITER) == OK
+    read = value(agent, "SELECT ringfence.direct_read('product/1')")
+    # With one more save, the sum weighs as much as the changes since the read.
+    as_person(person, SHELVE * 9)
+    assert save(agent, position(agent), WRITER) == OK
+    assert save(agent, read, WRITER, handler="SELECT ringfence.compact_all();" + EDIT) == STALE
