@@ -328,20 +328,17 @@ BEGIN
         ignored := ringfence.check_mark(of_resource) IS NULL;
     END IF;
     IF hashint8(own_id) & 15 = 0 THEN
-        -- Under SERIALIZABLE, reading the records could make this transaction or another one fail.
-        IF of_writer IS NULL AND current_setting('transaction_isolation') <> 'serializable' THEN
-            ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
-        END IF;
+        ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
     END IF;
     INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent, NULL, changed, actor, run);
 END $$;
 
--- Compacts a resource for a person, unless it has few records or this transaction has changed it before. The limit keeps a small
--- transaction from paying for a bulk statement. No writer needs a sum of its own, because a position that does not see the sum conflicts
--- with the person's change anyway.
+-- Compacts a resource that this transaction is about to change, unless it has few records or the transaction has changed it before. The
+-- limit keeps a small transaction from paying for a bulk statement. No other writer needs a sum of its own, because a position that does
+-- not see the sum conflicts with that change anyway.
 --
 -- While any session holds an old snapshot, compacted records stay in the index. So this reads backwards only to the last sum, and 256
--- transactions further for those that were in progress then. Agents and `compact_all` get the rest.
+-- transactions further for those that were in progress then. A write with a writer ID reads all, because it leaves some behind its sums.
 CREATE FUNCTION ringfence.compact_once(of_resource text, own_id bigint, independent boolean DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
@@ -351,6 +348,11 @@ DECLARE
     newest_id bigint;
     places tid[];
 BEGIN
+    -- Under SERIALIZABLE, reading the records could make this transaction or another one fail.
+    IF current_setting('transaction_isolation') = 'serializable' THEN
+        RETURN;
+    END IF;
+
     -- One query is enough for a new resource, and usually for a further row of the same one.
     SELECT transaction_id INTO newest_id FROM ringfence.changes WHERE resource = of_resource ORDER BY transaction_id DESC LIMIT 1;
     IF NOT FOUND OR newest_id = own_id THEN
@@ -364,7 +366,7 @@ BEGIN
     SELECT transaction_id - 256 INTO first_id FROM (
         SELECT transaction_id, weight, is_independent FROM ringfence.changes WHERE resource = of_resource AND transaction_id <= last_id
         ORDER BY transaction_id DESC LIMIT 1000) AS newest
-    WHERE weight > 1 AND is_independent IS NOT DISTINCT FROM independent LIMIT 1;
+    WHERE weight > 1 AND is_independent IS NOT DISTINCT FROM independent AND coalesce(current_setting('ringfence.writer', true), '') = '' LIMIT 1;
     first_id := coalesce(first_id, 0);
     places := ARRAY(SELECT ctid FROM ringfence.changes WHERE resource = of_resource AND transaction_id BETWEEN first_id AND last_id
         AND is_independent IS NOT DISTINCT FROM independent ORDER BY transaction_id DESC LIMIT 1000);
@@ -373,7 +375,7 @@ BEGIN
     END IF;
 
     IF current_setting('transaction_isolation') = 'read committed' THEN
-        PERFORM ringfence.merge_records(places);
+        PERFORM ringfence.merge_before_change(of_resource, places);
         RETURN;
     END IF;
 
@@ -384,10 +386,44 @@ BEGIN
     END IF;
     PERFORM set_config('ringfence.has_compacted', 'on', true);
     BEGIN
-        PERFORM ringfence.merge_records(places);
+        PERFORM ringfence.merge_before_change(of_resource, places);
     EXCEPTION WHEN serialization_failure THEN
         RETURN;
     END;
+END $$;
+
+-- Merges records for `compact_once`. If the transaction's write has a writer ID, its checks must come out as they would have, and so must
+-- those of the run's later writes. So the writer gets a sum of its own, and these records stay:
+--   - Those that the write's snapshot or its position has seen, but could not tell to have seen as parts of a sum.
+--   - The newest of the rest, which shows `has_existed` that the resource is older than this transaction.
+CREATE FUNCTION ringfence.merge_before_change(of_resource text, places tid[]) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    own_writer uuid := nullif(current_setting('ringfence.writer', true), '');
+    state jsonb;
+    first_running bigint;
+    sent record;
+    seen txid_snapshot;
+BEGIN
+    IF own_writer IS NULL THEN
+        PERFORM ringfence.merge_records(places);
+        RETURN;
+    END IF;
+
+    state := ringfence.current_write();
+    first_running := txid_snapshot_xmin((state #>> '{verdict,snapshot}')::txid_snapshot);
+    -- An approval has further positions, and the later transactions of a write count the records of its earlier ones.
+    IF state #>> '{attempt,approval}' IS NOT NULL OR state ? 'outer' OR first_running IS NULL OR ringfence.earlier_ids() <> '{}' THEN
+        RETURN;
+    END IF;
+    sent := ringfence.parse_positions(state #>> '{attempt,positions}');
+    seen := ringfence.snapshot_of(coalesce(sent.direct->>of_resource, sent.general[1]), ringfence.epoch());
+
+    PERFORM ringfence.merge_records(array_agg(place)) FROM (
+        SELECT ctid AS place, writer FROM ringfence.changes
+        WHERE ctid = ANY (places) AND greatest(transaction_id, newest_merged_id) < first_running AND (writer = own_writer
+            OR (txid_visible_in_snapshot(transaction_id, seen) AND coalesce(newest_merged_id, transaction_id) >= txid_snapshot_xmin(seen)) IS NOT TRUE)
+        ORDER BY transaction_id DESC OFFSET 1) AS older
+    GROUP BY (writer = own_writer) IS TRUE HAVING count(*) > 1;
 END $$;
 
 -- Compacts a resource for a transaction that need not change it. The writer of the newest record gets a sum of its own, because its run

@@ -100,7 +100,7 @@ BEGIN
         RETURN ringfence.stale_version(resource, version, attempt);
     END IF;
     subject := coalesce(subject, resource);
-    -- Compaction would drop the writer's ID from its earlier changes.
+    -- A write with a writer ID compacts in `record_subject` instead, where no sum can make it conflict.
     IF total.records > 16 AND attempt->>'positions' IS NULL AND coalesce(current_setting('ringfence.writer', true), '') = '' THEN
         PERFORM ringfence.compact(subject, independent => is_independent) FROM ringfence.changes
         WHERE changes.resource = subject GROUP BY is_independent HAVING count(*) > 8;
@@ -318,6 +318,9 @@ BEGIN
     END IF;
 
     IF current_setting('ringfence.subject_state') = '' THEN
+        IF hashint8(txid_current()) & 15 = 0 THEN
+            PERFORM ringfence.compact_once(subject, txid_current(), independent) WHERE of_writer IS NOT NULL;
+        END IF;
         INSERT INTO ringfence.changes
         VALUES (subject, 1, txid_current(), DEFAULT, of_writer, independent, NULL, items, NULL, current_setting('ringfence.run', true));
         ignored := concat(set_config('ringfence.subject_state', 'changed', true),

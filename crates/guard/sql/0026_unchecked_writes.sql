@@ -215,6 +215,27 @@ BEGIN
             (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.append_change(
+    of_resource text, independent boolean DEFAULT NULL, of_writer uuid DEFAULT NULL, changed text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own_id bigint := txid_current();
+    run text := nullif(current_setting('ringfence.run', true), '');
+    actor text := CASE WHEN run IS NULL THEN
+        coalesce(left(nullif(current_setting('ringfence.actor', true), ''), 128), nullif(current_setting('role'), 'none'), session_user) END;
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent')
+        OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
+    THEN
+        ignored := ringfence.check_mark(of_resource) IS NULL;
+    END IF;
+    IF hashint8(own_id) & 15 = 0 THEN
+        ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+    END IF;
+    INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent, NULL, changed, actor, run);
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.compact_once(of_resource text, own_id bigint, independent boolean DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
@@ -223,6 +244,10 @@ DECLARE
     newest_id bigint;
     places tid[];
 BEGIN
+    IF current_setting('transaction_isolation') = 'serializable' THEN
+        RETURN;
+    END IF;
+
     SELECT transaction_id INTO newest_id FROM ringfence.changes WHERE resource = of_resource ORDER BY transaction_id DESC LIMIT 1;
     IF NOT FOUND OR newest_id = own_id THEN
         RETURN;
@@ -235,7 +260,7 @@ BEGIN
     SELECT transaction_id - 256 INTO first_id FROM (
         SELECT transaction_id, weight, is_independent FROM ringfence.changes WHERE resource = of_resource AND transaction_id <= last_id
         ORDER BY transaction_id DESC LIMIT 1000) AS newest
-    WHERE weight > 1 AND is_independent IS NOT DISTINCT FROM independent LIMIT 1;
+    WHERE weight > 1 AND is_independent IS NOT DISTINCT FROM independent AND coalesce(current_setting('ringfence.writer', true), '') = '' LIMIT 1;
     first_id := coalesce(first_id, 0);
     places := ARRAY(SELECT ctid FROM ringfence.changes WHERE resource = of_resource AND transaction_id BETWEEN first_id AND last_id
         AND is_independent IS NOT DISTINCT FROM independent ORDER BY transaction_id DESC LIMIT 1000);
@@ -244,7 +269,7 @@ BEGIN
     END IF;
 
     IF current_setting('transaction_isolation') = 'read committed' THEN
-        PERFORM ringfence.merge_records(places);
+        PERFORM ringfence.merge_before_change(of_resource, places);
         RETURN;
     END IF;
 
@@ -253,10 +278,39 @@ BEGIN
     END IF;
     PERFORM set_config('ringfence.has_compacted', 'on', true);
     BEGIN
-        PERFORM ringfence.merge_records(places);
+        PERFORM ringfence.merge_before_change(of_resource, places);
     EXCEPTION WHEN serialization_failure THEN
         RETURN;
     END;
+END $$;
+
+CREATE FUNCTION ringfence.merge_before_change(of_resource text, places tid[]) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    own_writer uuid := nullif(current_setting('ringfence.writer', true), '');
+    state jsonb;
+    first_running bigint;
+    sent record;
+    seen txid_snapshot;
+BEGIN
+    IF own_writer IS NULL THEN
+        PERFORM ringfence.merge_records(places);
+        RETURN;
+    END IF;
+
+    state := ringfence.current_write();
+    first_running := txid_snapshot_xmin((state #>> '{verdict,snapshot}')::txid_snapshot);
+    IF state #>> '{attempt,approval}' IS NOT NULL OR state ? 'outer' OR first_running IS NULL OR ringfence.earlier_ids() <> '{}' THEN
+        RETURN;
+    END IF;
+    sent := ringfence.parse_positions(state #>> '{attempt,positions}');
+    seen := ringfence.snapshot_of(coalesce(sent.direct->>of_resource, sent.general[1]), ringfence.epoch());
+
+    PERFORM ringfence.merge_records(array_agg(place)) FROM (
+        SELECT ctid AS place, writer FROM ringfence.changes
+        WHERE ctid = ANY (places) AND greatest(transaction_id, newest_merged_id) < first_running AND (writer = own_writer
+            OR (txid_visible_in_snapshot(transaction_id, seen) AND coalesce(newest_merged_id, transaction_id) >= txid_snapshot_xmin(seen)) IS NOT TRUE)
+        ORDER BY transaction_id DESC OFFSET 1) AS older
+    GROUP BY (writer = own_writer) IS TRUE HAVING count(*) > 1;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.compact(
@@ -334,6 +388,38 @@ BEGIN
         ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
     END IF;
     RETURN true;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.record_subject(
+    table_number integer, subject text, added_rows integer, independent boolean, of_writer uuid, items text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    subject_rows jsonb := coalesce(current_setting('ringfence.subject_rows', true), '{}');
+    ignored boolean;
+BEGIN
+    items := coalesce(items, '{unknown}');
+    IF current_setting('ringfence.subject_state') <> '' THEN
+        ignored := ringfence.add_subject_items(subject, items) IS NULL;
+    END IF;
+
+    IF current_setting('ringfence.subject_state') = '' THEN
+        IF hashint8(txid_current()) & 15 = 0 THEN
+            PERFORM ringfence.compact_once(subject, txid_current(), independent) WHERE of_writer IS NOT NULL;
+        END IF;
+        INSERT INTO ringfence.changes
+        VALUES (subject, 1, txid_current(), DEFAULT, of_writer, independent, NULL, items, NULL, current_setting('ringfence.run', true));
+        ignored := concat(set_config('ringfence.subject_state', 'changed', true),
+            set_config('ringfence.subject_kind', CASE WHEN independent THEN 'independent' ELSE '' END, true)) IS NULL;
+    ELSIF independent IS NULL AND current_setting('ringfence.subject_kind', true) = 'independent' THEN
+        UPDATE ringfence.changes SET is_independent = NULL WHERE resource = subject AND transaction_id = txid_current() AND newest_merged_id IS NULL;
+        ignored := set_config('ringfence.subject_kind', '', true) IS NULL;
+    END IF;
+
+    IF added_rows <> 0 THEN
+        ignored := set_config('ringfence.subject_state', 'resized', true) IS NULL;
+    END IF;
+    subject_rows := subject_rows || jsonb_build_object(table_number, coalesce((subject_rows->>table_number::text)::bigint, 0) + added_rows);
+    ignored := set_config('ringfence.subject_rows', subject_rows::text, true) IS NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb

@@ -53,3 +53,43 @@ def test_a_sum_of_own_changes_does_not_offset_those_of_others(agent, person):
     as_person(person, SHELVE * 9)
     assert save(agent, position(agent), WRITER) == OK
     assert save(agent, read, WRITER, handler="SELECT ringfence.compact_all();" + EDIT) == STALE
+
+
+@pytest.mark.parametrize("resource", ["product", "product/1"])
+def test_agents_compact_the_rows_that_they_write(agent, resource):
+    first, before = position(agent), version(agent, "product/1")
+    for number in range(9):
+        assert save(agent, position(agent), f"writer={number:032}", resource=resource) == OK
+    seen = position(agent)
+    for compacts in [False] * 9 + [True]:
+        assert save(agent, seen, WRITER, resource=resource, compacts=compacts) == OK
+
+    # The sums of this run and of the others, and the last two saves.
+    assert (value(agent, RECORDS), version(agent, "product/1")) == (4, before + 19)
+    assert save(agent, first, WRITER, resource=resource) == STALE
+    assert save(agent, seen, OTHER, resource=resource) == STALE
+    assert save(agent, seen, WRITER, resource=resource) == OK
+
+
+def test_records_far_behind_a_sum_are_merged_later(agent, person):
+    for _ in range(3):
+        as_person(person, SHELVE * 9)
+        person.execute("DO $$ BEGIN FOR i IN 1..300 LOOP PERFORM txid_current(); COMMIT; END LOOP; END $$")
+        assert save(agent, position(agent), WRITER, compacts=True) == OK
+    assert value(agent, RECORDS) <= 4
+
+
+def test_compacting_write_conflicts_with_the_records_that_it_merges(agent, person):
+    seen = position(agent)
+    as_person(person, SHELVE * 9)
+    assert save(agent, position(agent), WRITER) == OK
+    assert save(agent, seen, WRITER, compacts=True) == STALE
+
+
+def test_compacting_write_has_seen_the_changes_beside_an_open_transaction(agent, person, connect):
+    with connect().transaction() as slow:
+        slow.connection.execute("SELECT txid_current()")
+        as_person(person, SHELVE * 9)
+        seen = position(agent)
+    assert save(agent, seen, WRITER, compacts=True) == OK
+    assert save(agent, seen, WRITER) == OK

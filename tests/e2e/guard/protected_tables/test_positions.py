@@ -145,7 +145,7 @@ def test_response_names_the_writer_and_never_advances(agent, person, seen):
 
 
 @on_both_routes
-def test_own_changes_do_not_conflict_and_are_not_compacted(agent, seen, resource):
+def test_own_changes_do_not_conflict_although_each_write_compacts(agent, seen, resource):
     assert outcome(agent, EDIT, WRITER, check_positions=False) == OK
     for _ in range(18):
         begin(agent, "READ COMMITTED")
