@@ -18,6 +18,9 @@ CREATE TABLE ringfence.marks (
     -- The scope comes first, so that a search for a list of scopes can use the index under any query plan.
     PRIMARY KEY (scope, cluster, tenant, is_announced)
 );
+-- For `newer_below`. Its first key is one expression, so that no search for a scope can choose this index.
+CREATE INDEX marks_by_fence ON ringfence.marks
+    ((cluster || ' ' || tenant || ' ' || split_part(scope, '/', 1)), greatest(exclusive, shared, optimistic));
 
 -- The newest incarnation of each cluster. A cluster gets a new incarnation when it is restored from a backup, and the grants of
 -- earlier incarnations are then rejected. Incarnation IDs have no order, so `witness`, a fence that was granted in this

@@ -109,7 +109,7 @@ BEGIN
 
     -- Find the highest conflicting mark. A lease is granted as a whole, so one superseded scope makes the whole grant stale.
     FOR entry IN SELECT s, m FROM jsonb_to_recordset(claims->'scopes') AS scope (s text, m text) LOOP
-        marks := ringfence.overlapping(of_cluster, of_tenant, entry.s);
+        marks := ringfence.overlapping(of_cluster, of_tenant, entry.s, of_fence);
         CONTINUE WHEN coalesce(greatest(marks.exclusive, marks.shared, marks.optimistic), 0) <= highest_fence;
         SELECT mark.fence, mark.mode INTO conflicting
         FROM (VALUES ('x', marks.exclusive), ('s', marks.shared), ('o', marks.optimistic)) AS mark (mode, fence)
@@ -242,13 +242,13 @@ BEGIN
     IF coalesce(announced, 0) < of_fence THEN
         RETURN false;
     END IF;
-    highest := ringfence.overlapping(of_cluster, of_tenant, of_scope);
-    conflicting := greatest(highest.exclusive, CASE mode WHEN 's' THEN highest.optimistic ELSE highest.shared END);
-    IF conflicting = 0 OR presented > conflicting THEN
+    -- A fence is bound only after its lease has waited once, so a late grant that was rejected does not make the lease wait again.
+    IF EXISTS (SELECT FROM ringfence.fence_holders WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant) THEN
         RETURN true;
     END IF;
-    -- A fence is bound only after its lease has waited once, so a late grant that was rejected does not make the lease wait again.
-    RETURN EXISTS (SELECT FROM ringfence.fence_holders WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant);
+    highest := ringfence.overlapping(of_cluster, of_tenant, of_scope, coalesce(presented, 0) - 1);
+    conflicting := greatest(highest.exclusive, CASE mode WHEN 's' THEN highest.optimistic ELSE highest.shared END);
+    RETURN (conflicting = 0 OR presented > conflicting) IS TRUE;
 END $$;
 
 -- Returns whether a scope is the one by which the attempts of an optimistic job supersede each other.
@@ -400,9 +400,10 @@ CREATE FUNCTION ringfence.top_level_scopes(scopes text[]) RETURNS text[] LANGUAG
 $$;
 
 -- Returns the highest mark of each mode among the scopes that overlap `of_scope`. These are its resource, the subtrees that cover
--- that resource and, if `of_scope` is a subtree, all scopes below it. `0` is the character after `/`, so it ends their range.
+-- that resource and, if `of_scope` is a subtree, the scopes below it that have a mark above `of_fence`. `0` is the character after `/`,
+-- so it ends their range.
 CREATE FUNCTION ringfence.overlapping(
-    of_cluster text, of_tenant text, of_scope text, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
+    of_cluster text, of_tenant text, of_scope text, of_fence bigint, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
     resource text := ringfence.resource_of(of_scope);
@@ -411,13 +412,41 @@ BEGIN
     SELECT max(mark.exclusive), max(mark.shared), max(mark.optimistic) INTO exclusive, shared, optimistic
     FROM ringfence.marks_at(of_cluster, of_tenant, above) AS mark;
     IF of_scope <> resource THEN
-        SELECT greatest(overlapping.exclusive, max(mark.exclusive)), greatest(overlapping.shared, max(mark.shared)),
-            greatest(overlapping.optimistic, max(mark.optimistic))
+        SELECT greatest(overlapping.exclusive, mark.exclusive), greatest(overlapping.shared, mark.shared),
+            greatest(overlapping.optimistic, mark.optimistic)
         INTO exclusive, shared, optimistic
-        FROM ringfence.marks AS mark
-        WHERE mark.cluster = of_cluster AND mark.tenant = of_tenant
-            AND mark.scope >= resource || '/' AND mark.scope < resource || '0';
+        FROM ringfence.newer_below(of_cluster, of_tenant, of_fence, resource || '/', resource || '0') AS mark;
     END IF;
+END $$;
+
+-- Returns the highest mark of each mode among the scopes of a subtree's range that have one above the fence, or nulls.
+--
+-- Marks are never deleted, so the range can be large. So can the set of newer marks under the same top-level name, if the subtree is a
+-- small part of that. Either set has the answer, so this reads both up to a growing limit, until it has all of one.
+CREATE FUNCTION ringfence.newer_below(
+    of_cluster text, of_tenant text, of_fence bigint, low text, high text, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
+) LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    top_level text := of_cluster || ' ' || of_tenant || ' ' || split_part(low, '/', 1);
+    max_marks bigint := 32;
+    read_marks bigint;
+BEGIN
+    LOOP
+        SELECT count(*), max(exclusive) FILTER (WHERE counts), max(shared) FILTER (WHERE counts), max(optimistic) FILTER (WHERE counts)
+        INTO read_marks, exclusive, shared, optimistic FROM (
+            SELECT *, cluster = of_cluster AND tenant = of_tenant AND scope >= low AND scope < high AS counts FROM ringfence.marks
+            WHERE cluster || ' ' || tenant || ' ' || split_part(scope, '/', 1) = top_level AND greatest(exclusive, shared, optimistic) > of_fence
+            LIMIT max_marks) AS newer;
+        EXIT WHEN read_marks < max_marks;
+
+        SELECT count(*), max(exclusive) FILTER (WHERE counts), max(shared) FILTER (WHERE counts), max(optimistic) FILTER (WHERE counts)
+        INTO read_marks, exclusive, shared, optimistic FROM (
+            SELECT *, cluster = of_cluster AND tenant = of_tenant AND greatest(exclusive, shared, optimistic) > of_fence AS counts
+            FROM ringfence.marks WHERE scope >= low AND scope < high LIMIT max_marks) AS below;
+        EXIT WHEN read_marks < max_marks;
+        max_marks := max_marks * 8;
+    END LOOP;
 END $$;
 
 -- Returns the marks of the given scopes. `OFFSET 0` forces one index lookup per scope. Without it, a plan that was cached while the

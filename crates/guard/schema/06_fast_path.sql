@@ -176,9 +176,7 @@ CREATE FUNCTION ringfence.is_newer_below(
 ) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     RETURN EXISTS (
-        SELECT FROM unnest(low, high, modes) AS below (low, high, mode)
-        JOIN ringfence.marks AS mark
-            ON cluster = of_cluster AND tenant = of_tenant AND scope >= below.low AND scope < below.high
+        SELECT FROM unnest(low, high, modes) AS below (low, high, mode), ringfence.newer_below(of_cluster, of_tenant, of_fence, below.low, below.high)
         WHERE exclusive > of_fence OR (shared > of_fence AND mode <> 's') OR (optimistic > of_fence AND mode <> 'o'));
 END $$;
 

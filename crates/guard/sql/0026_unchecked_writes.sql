@@ -2,8 +2,13 @@
 
 ALTER TABLE ringfence.history ADD COLUMN repeated_commits text[] NOT NULL DEFAULT '{}';
 
+-- Lets a lease on a subtree skip the older marks. People's writes do not use this table. An operator may have built the index concurrently.
+CREATE INDEX IF NOT EXISTS marks_by_fence ON ringfence.marks
+    ((cluster || ' ' || tenant || ' ' || split_part(scope, '/', 1)), greatest(exclusive, shared, optimistic));
+
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
+DROP FUNCTION ringfence.overlapping;
 DROP FUNCTION ringfence.is_truncated;
 
 CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
@@ -197,6 +202,180 @@ BEGIN
             RETURN verdict;
         END IF;
     END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.see(claims jsonb, exclusively boolean DEFAULT false) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_incarnation text := claims->>'inc';
+    of_fence bigint := (claims->>'fence')::bigint;
+    first_scope text := claims #>> '{scopes,0,s}';
+    resource text;
+    overlapping text[];
+    is_new_incarnation boolean;
+    newest ringfence.lives;
+    entry record;
+    marks record;
+    conflicting record;
+    highest_fence bigint := of_fence;
+    superseded_by jsonb;
+    ignored boolean;
+BEGIN
+    is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
+        WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
+    IF is_new_incarnation THEN
+        BEGIN
+            PERFORM ringfence.lock_scopes(of_cluster, of_tenant, '{}', true, true);
+            IF EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence)) THEN
+                RAISE 'another transaction has recorded the incarnation' USING ERRCODE = 'RF001';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'RF001' THEN
+            is_new_incarnation := false;
+        END;
+    END IF;
+
+    IF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x'
+        AND EXISTS (SELECT FROM ringfence.marks
+            WHERE scope = first_scope AND cluster = of_cluster AND tenant = of_tenant AND NOT is_announced AND exclusive >= of_fence)
+    THEN
+        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], exclusively) IS NULL;
+        resource := ringfence.resource_of(first_scope);
+        overlapping := ringfence.covering(resource) || resource;
+        IF EXISTS (SELECT FROM ringfence.current_holder(
+            of_cluster, of_tenant, of_incarnation, claims->>'lease', of_fence, ARRAY[first_scope], overlapping))
+        THEN
+            IF first_scope = resource OR NOT ringfence.is_newer_below(
+                of_cluster, of_tenant, of_fence, ARRAY[resource || '/'], ARRAY[resource || '0'], '{x}')
+            THEN
+                RETURN NULL;
+            END IF;
+        END IF;
+    ELSIF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x' THEN
+        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], true) IS NULL;
+        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive) VALUES (of_cluster, of_tenant, first_scope, of_fence)
+        ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive);
+    ELSE
+        PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
+    END IF;
+    IF is_new_incarnation THEN
+        INSERT INTO ringfence.lives AS known (cluster, incarnation, witness) VALUES (of_cluster, of_incarnation, of_fence)
+        ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness
+        WHERE known.incarnation <> excluded.incarnation AND known.witness <= excluded.witness;
+        PERFORM FROM ringfence.history WHERE is_only_row AND NOT has_several_clusters FOR UPDATE;
+        UPDATE ringfence.history SET has_several_clusters = true
+        WHERE is_only_row AND NOT has_several_clusters AND EXISTS (SELECT FROM ringfence.lives WHERE cluster > '' AND cluster <> of_cluster);
+    END IF;
+    SELECT * INTO newest FROM ringfence.lives WHERE cluster = of_cluster;
+    IF newest.incarnation <> of_incarnation THEN
+        RETURN jsonb_build_object('kind', 'life', 'fence', newest.witness);
+    END IF;
+
+    FOR entry IN SELECT s, m FROM jsonb_to_recordset(claims->'scopes') AS scope (s text, m text) LOOP
+        marks := ringfence.overlapping(of_cluster, of_tenant, entry.s, of_fence);
+        CONTINUE WHEN coalesce(greatest(marks.exclusive, marks.shared, marks.optimistic), 0) <= highest_fence;
+        SELECT mark.fence, mark.mode INTO conflicting
+        FROM (VALUES ('x', marks.exclusive), ('s', marks.shared), ('o', marks.optimistic)) AS mark (mode, fence)
+        WHERE mark.fence > highest_fence AND (entry.m = 'x' OR entry.m <> mark.mode) ORDER BY mark.fence DESC LIMIT 1;
+        IF FOUND THEN
+            highest_fence := conflicting.fence;
+            superseded_by := jsonb_build_object(
+                'kind', 'grant', 'scope', entry.s, 'mode', conflicting.mode, 'fence', highest_fence);
+        END IF;
+    END LOOP;
+
+    IF superseded_by IS NULL AND NOT claims @> '{"scopes": [{"m": "x"}]}' THEN
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence) INTO superseded_by
+        FROM ringfence.ends WHERE cluster = of_cluster AND lease = claims->>'lease' AND fence > of_fence;
+    END IF;
+
+    IF superseded_by IS NULL THEN
+        INSERT INTO ringfence.fence_holders (cluster, tenant, fence, lease)
+        SELECT of_cluster, of_tenant, of_fence, claims->>'lease'
+        WHERE NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
+            AND (coalesce((claims->>'iat')::numeric, 0) * 1000 < failover_unix_ms + 5000
+                OR (timeline IS NOT NULL AND timeline <> ringfence.timeline())))
+        ON CONFLICT DO NOTHING;
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence, 'duplicate', true) INTO superseded_by
+        FROM ringfence.fence_holders
+        WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> claims->>'lease';
+    END IF;
+    RETURN superseded_by;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.joins_holders(of_cluster text, of_tenant text, of_scope text, mode text, of_fence bigint) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    announced bigint;
+    presented bigint;
+    highest record;
+    conflicting bigint;
+BEGIN
+    SELECT max(fence) FILTER (WHERE is_announced), max(fence) FILTER (WHERE NOT is_announced) INTO announced, presented
+    FROM ringfence.marks_at(of_cluster, of_tenant, ARRAY[of_scope]),
+        LATERAL (SELECT CASE mode WHEN 's' THEN shared ELSE optimistic END AS fence) AS own;
+    IF coalesce(announced, 0) < of_fence THEN
+        RETURN false;
+    END IF;
+    IF EXISTS (SELECT FROM ringfence.fence_holders WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant) THEN
+        RETURN true;
+    END IF;
+    highest := ringfence.overlapping(of_cluster, of_tenant, of_scope, coalesce(presented, 0) - 1);
+    conflicting := greatest(highest.exclusive, CASE mode WHEN 's' THEN highest.optimistic ELSE highest.shared END);
+    RETURN (conflicting = 0 OR presented > conflicting) IS TRUE;
+END $$;
+
+CREATE FUNCTION ringfence.overlapping(
+    of_cluster text, of_tenant text, of_scope text, of_fence bigint, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    resource text := ringfence.resource_of(of_scope);
+    above text[] := ringfence.covering(resource) || ARRAY[resource, '**'];
+BEGIN
+    SELECT max(mark.exclusive), max(mark.shared), max(mark.optimistic) INTO exclusive, shared, optimistic
+    FROM ringfence.marks_at(of_cluster, of_tenant, above) AS mark;
+    IF of_scope <> resource THEN
+        SELECT greatest(overlapping.exclusive, mark.exclusive), greatest(overlapping.shared, mark.shared),
+            greatest(overlapping.optimistic, mark.optimistic)
+        INTO exclusive, shared, optimistic
+        FROM ringfence.newer_below(of_cluster, of_tenant, of_fence, resource || '/', resource || '0') AS mark;
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.newer_below(
+    of_cluster text, of_tenant text, of_fence bigint, low text, high text, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
+) LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    top_level text := of_cluster || ' ' || of_tenant || ' ' || split_part(low, '/', 1);
+    max_marks bigint := 32;
+    read_marks bigint;
+BEGIN
+    LOOP
+        SELECT count(*), max(exclusive) FILTER (WHERE counts), max(shared) FILTER (WHERE counts), max(optimistic) FILTER (WHERE counts)
+        INTO read_marks, exclusive, shared, optimistic FROM (
+            SELECT *, cluster = of_cluster AND tenant = of_tenant AND scope >= low AND scope < high AS counts FROM ringfence.marks
+            WHERE cluster || ' ' || tenant || ' ' || split_part(scope, '/', 1) = top_level AND greatest(exclusive, shared, optimistic) > of_fence
+            LIMIT max_marks) AS newer;
+        EXIT WHEN read_marks < max_marks;
+
+        SELECT count(*), max(exclusive) FILTER (WHERE counts), max(shared) FILTER (WHERE counts), max(optimistic) FILTER (WHERE counts)
+        INTO read_marks, exclusive, shared, optimistic FROM (
+            SELECT *, cluster = of_cluster AND tenant = of_tenant AND greatest(exclusive, shared, optimistic) > of_fence AS counts
+            FROM ringfence.marks WHERE scope >= low AND scope < high LIMIT max_marks) AS below;
+        EXIT WHEN read_marks < max_marks;
+        max_marks := max_marks * 8;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.is_newer_below(
+    of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[]
+) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM unnest(low, high, modes) AS below (low, high, mode), ringfence.newer_below(of_cluster, of_tenant, of_fence, below.low, below.high)
+        WHERE exclusive > of_fence OR (shared > of_fence AND mode <> 's') OR (optimistic > of_fence AND mode <> 'o'));
 END $$;
 
 CREATE FUNCTION ringfence.database_identity() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
