@@ -322,8 +322,9 @@ DECLARE
     ignored boolean;
 BEGIN
     -- Each transaction sets up every expression that it reaches, so the rare conditions have their own.
-    IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent')
-        OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' AND (current_setting('ringfence.passed', true) <> ''
+        OR starts_with(current_setting('application_name'), 'ringfence:agent')
+        OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192)
     THEN
         ignored := ringfence.check_mark(of_resource) IS NULL;
     END IF;

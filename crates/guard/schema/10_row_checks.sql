@@ -188,13 +188,20 @@ BEGIN
 
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
         -- An agent's statement on a second connection can wait for a row that its own request has locked, and never reach `check_mark`.
-        IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent') OR starts_with(current_query(), '/*') THEN
+        IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent')
+            OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
+        THEN
             IF (CASE WHEN starts_with(current_setting('application_name'), 'ringfence:agent') THEN true
                 WHEN current_setting('ringfence.passed', true) = date_part('epoch', statement_timestamp())::text THEN false
                 ELSE left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/' END)
             THEN
                 ignored := set_config('lock_timeout', ceil(1000 * date_part('epoch',
                     least(current_setting('deadlock_timeout')::interval, nullif(current_setting('lock_timeout'), '0')::interval)))::text, true) IS NULL;
+            ELSIF current_setting('ringfence.passed', true) IS DISTINCT FROM date_part('epoch', statement_timestamp())::text THEN
+                -- A script whose statements change no row does not reach `check_mark` either.
+                IF octet_length(current_query()) > 8192 THEN
+                    ignored := set_config('ringfence.passed', date_part('epoch', statement_timestamp())::text, false) IS NULL;
+                END IF;
             END IF;
         END IF;
         RETURN NULL;

@@ -7,24 +7,30 @@
 --     from one server connection to the next, and would leave a custom one behind for a person's statement. An idle connection of
 --     sqlx has `ringfence:agent?`, because a caller can take it without any hook of the guard.
 --
--- `current_query` copies the whole text, which would make a long INSERT quadratic. So the local setting `ringfence.passed` holds the start
--- time of the last statement that `check_mark` has passed.
+-- `current_query` copies the whole text, which would make a long INSERT or a script of many transactions quadratic. So the setting
+-- `ringfence.passed` holds the start time of the last query whose text was found to have no mark. For a long query, it outlasts the
+-- transaction. No other query has that time, so a value that is left on a pooler's connection passes nothing.
 
--- Fails the change of a resource if its statement is marked and its transaction has no admitted write. `append_change` skips this call for
+-- Fails the change of a resource if its statement is marked. `append_change` skips this call in a transaction with an admitted write and for
 -- a person's ordinary statement, and `yield_to_people` repeats the conditions.
 CREATE FUNCTION ringfence.check_mark(resource text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     started text := date_part('epoch', statement_timestamp());
+    query text;
     ignored boolean;
 BEGIN
-    IF current_setting('ringfence.passed', true) = started THEN
-        RETURN;
-    END IF;
-    IF current_setting('ringfence.depth', true) <> '' OR (starts_with(current_setting('application_name'), 'ringfence:agent')
-        OR left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE
-    THEN
-        ignored := set_config('ringfence.passed', started, true) IS NULL;
-        RETURN;
+    IF NOT starts_with(current_setting('application_name'), 'ringfence:agent') THEN
+        IF current_setting('ringfence.passed', true) = started THEN
+            RETURN;
+        END IF;
+        query := current_query();
+        IF (left(query, 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE THEN
+            -- An ordinary statement clears what a long one has left, so that later ones skip this call again.
+            ignored := CASE WHEN octet_length(query) > 8192 THEN set_config('ringfence.passed', started, false)
+                WHEN starts_with(query, '/*') THEN set_config('ringfence.passed', started, true)
+                ELSE set_config('ringfence.passed', '', false) END IS NULL;
+            RETURN;
+        END IF;
     END IF;
 
     IF starts_with(current_setting('application_name'), 'ringfence:agent?') THEN

@@ -404,8 +404,9 @@ DECLARE
         coalesce(left(nullif(current_setting('ringfence.actor', true), ''), 128), nullif(current_setting('role'), 'none'), session_user) END;
     ignored boolean;
 BEGIN
-    IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent')
-        OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' AND (current_setting('ringfence.passed', true) <> ''
+        OR starts_with(current_setting('application_name'), 'ringfence:agent')
+        OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192)
     THEN
         ignored := ringfence.check_mark(of_resource) IS NULL;
     END IF;
@@ -567,6 +568,57 @@ BEGIN
         ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
     END IF;
     RETURN true;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.statements', true) <> '' THEN
+        ignored := set_config('ringfence.statements', 'write', true) IS NULL;
+        PERFORM CASE
+            WHEN objsubid = 1 AND mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock((classid::bigint << 32) | objid::bigint)
+            WHEN objsubid = 1 THEN pg_try_advisory_xact_lock_shared((classid::bigint << 32) | objid::bigint)
+            WHEN mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock(classid::integer, objid::integer)
+            ELSE pg_try_advisory_xact_lock_shared(classid::integer, objid::integer) END
+        FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid();
+    END IF;
+
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        IF current_setting('ringfence.passed', true) <> '' OR starts_with(current_setting('application_name'), 'ringfence:agent')
+            OR starts_with(current_query(), '/*') OR octet_length(current_query()) > 8192
+        THEN
+            IF (CASE WHEN starts_with(current_setting('application_name'), 'ringfence:agent') THEN true
+                WHEN current_setting('ringfence.passed', true) = date_part('epoch', statement_timestamp())::text THEN false
+                ELSE left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/' END)
+            THEN
+                ignored := set_config('lock_timeout', ceil(1000 * date_part('epoch',
+                    least(current_setting('deadlock_timeout')::interval, nullif(current_setting('lock_timeout'), '0')::interval)))::text, true) IS NULL;
+            ELSIF current_setting('ringfence.passed', true) IS DISTINCT FROM date_part('epoch', statement_timestamp())::text THEN
+                IF octet_length(current_query()) > 8192 THEN
+                    ignored := set_config('ringfence.passed', date_part('epoch', statement_timestamp())::text, false) IS NULL;
+                END IF;
+            END IF;
+        END IF;
+        RETURN NULL;
+    END IF;
+
+    IF TG_OP = 'INSERT' THEN
+        ignored := set_config('ringfence.last_insert', date_part('epoch', statement_timestamp())::text, true) IS NULL;
+    END IF;
+
+    ignored := set_config('lock_timeout', current_setting('ringfence.lock_timeout'), true) IS NULL;
+    IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7
+        OR current_setting('ringfence.continued_key', true) <> ''
+    THEN
+        RETURN NULL;
+    END IF;
+    IF EXISTS (SELECT FROM pg_locks WHERE locktype = 'transactionid'
+        GROUP BY transactionid::text HAVING bool_or(granted AND pid = pg_backend_pid()) AND bool_or(NOT granted))
+    THEN
+        RAISE 'another transaction is waiting for this slow guarded write; retry the write' USING ERRCODE = 'lock_not_available';
+    END IF;
+    RETURN NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.record_subject(
@@ -906,16 +958,20 @@ END $$;
 CREATE OR REPLACE FUNCTION ringfence.check_mark(resource text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     started text := date_part('epoch', statement_timestamp());
+    query text;
     ignored boolean;
 BEGIN
-    IF current_setting('ringfence.passed', true) = started THEN
-        RETURN;
-    END IF;
-    IF current_setting('ringfence.depth', true) <> '' OR (starts_with(current_setting('application_name'), 'ringfence:agent')
-        OR left(current_query(), 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE
-    THEN
-        ignored := set_config('ringfence.passed', started, true) IS NULL;
-        RETURN;
+    IF NOT starts_with(current_setting('application_name'), 'ringfence:agent') THEN
+        IF current_setting('ringfence.passed', true) = started THEN
+            RETURN;
+        END IF;
+        query := current_query();
+        IF (left(query, 4096) ~ '^(/[*]([^*]|[*](?!/))*[*]/[[:space:]]*)*/[*]ringfence:agent[*]/') IS NOT TRUE THEN
+            ignored := CASE WHEN octet_length(query) > 8192 THEN set_config('ringfence.passed', started, false)
+                WHEN starts_with(query, '/*') THEN set_config('ringfence.passed', started, true)
+                ELSE set_config('ringfence.passed', '', false) END IS NULL;
+            RETURN;
+        END IF;
     END IF;
 
     IF starts_with(current_setting('application_name'), 'ringfence:agent?') THEN

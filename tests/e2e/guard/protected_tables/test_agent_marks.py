@@ -5,9 +5,9 @@ import time
 import psycopg
 import pytest
 
-from guard.sql.support import value
+from guard.sql.support import migrations, value
 
-from .support import OK, edit, guarded, request, rows, version, write
+from .support import OK, PROTECT, TABLES, edit, guarded, request, rows, version, write
 
 MARK = "/*ringfence:agent*/ "
 INDIRECT = """
@@ -97,3 +97,24 @@ def test_the_check_does_not_copy_a_long_statement_for_each_row(person):
 
     # 5,000 copies of 10 MB would take tens of seconds.
     assert duration("x" * 10_000_000) < 5 + 10 * duration("")
+
+
+def test_a_script_of_many_transactions_is_not_copied_for_each(empty):
+    empty.execute("""CREATE SEQUENCE copies; CREATE FUNCTION copy_query() RETURNS text LANGUAGE sql
+        AS $$ SELECT current_query() FROM nextval('public.copies') $$""")
+    empty.execute(migrations().replace("current_query()", "public.copy_query()"))
+    empty.execute(TABLES + "SET CONSTRAINTS ALL IMMEDIATE;" + PROTECT)
+    for row in (1, 99):
+        before = value(empty, "SELECT nextval('copies')")
+        empty.execute(f"BEGIN; {edit(row)} COMMIT;" * 200)
+        assert value(empty, "SELECT nextval('copies')") - before < 10
+
+
+def test_a_long_script_hides_no_later_mark(person):
+    script = f"{edit(1)} COMMIT; /* {'x' * 9000} */"
+    person.execute(script)
+    assert_rejected(person, MARK + script)
+    assert_rejected(person, MARK + edit(1))
+    person.execute(edit(1))
+    assert value(person, "SHOW ringfence.passed") == ""
+    assert_rejected(person, f"{script} SET application_name = 'ringfence:agent'; {edit(1)}")
