@@ -310,6 +310,9 @@ END $$;
 
 -- Appends a change record. One transaction in 16 also compacts the resources that it changes, so that the table stays small without a
 -- running guard. It does so once for each resource, which keeps a bulk statement linear.
+--
+-- The local setting `ringfence.appended` counts the first 64 records. After those, every transaction compacts one resource in 16, so that
+-- no bulk statement pays for all the others.
 CREATE FUNCTION ringfence.append_change(
     of_resource text, independent boolean DEFAULT NULL, of_writer uuid DEFAULT NULL, changed text[] DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql AS $$
@@ -319,6 +322,7 @@ DECLARE
     -- In a recorder, `current_user` is the function's owner.
     actor text := CASE WHEN run IS NULL THEN
         coalesce(left(nullif(current_setting('ringfence.actor', true), ''), 128), nullif(current_setting('role'), 'none'), session_user) END;
+    appended text := current_setting('ringfence.appended', true);
     ignored boolean;
 BEGIN
     -- Each transaction sets up every expression that it reaches, so the rare conditions have their own.
@@ -328,7 +332,12 @@ BEGIN
     THEN
         ignored := ringfence.check_mark(of_resource) IS NULL;
     END IF;
-    IF hashint8(own_id) & 15 = 0 THEN
+    IF appended IS DISTINCT FROM '64' THEN
+        ignored := set_config('ringfence.appended', (concat('0', appended)::integer + 1)::text, true) IS NULL;
+        IF hashint8(own_id) & 15 = 0 THEN
+            ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+        END IF;
+    ELSIF hashtextextended(of_resource, own_id) & 15 = 0 THEN
         ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
     END IF;
     INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent, NULL, changed, actor, run);

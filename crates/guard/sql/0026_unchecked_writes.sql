@@ -402,6 +402,7 @@ DECLARE
     run text := nullif(current_setting('ringfence.run', true), '');
     actor text := CASE WHEN run IS NULL THEN
         coalesce(left(nullif(current_setting('ringfence.actor', true), ''), 128), nullif(current_setting('role'), 'none'), session_user) END;
+    appended text := current_setting('ringfence.appended', true);
     ignored boolean;
 BEGIN
     IF coalesce(current_setting('ringfence.depth', true), '') = '' AND (current_setting('ringfence.passed', true) <> ''
@@ -410,7 +411,12 @@ BEGIN
     THEN
         ignored := ringfence.check_mark(of_resource) IS NULL;
     END IF;
-    IF hashint8(own_id) & 15 = 0 THEN
+    IF appended IS DISTINCT FROM '64' THEN
+        ignored := set_config('ringfence.appended', (concat('0', appended)::integer + 1)::text, true) IS NULL;
+        IF hashint8(own_id) & 15 = 0 THEN
+            ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+        END IF;
+    ELSIF hashtextextended(of_resource, own_id) & 15 = 0 THEN
         ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
     END IF;
     INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent, NULL, changed, actor, run);

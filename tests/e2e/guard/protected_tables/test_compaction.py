@@ -93,3 +93,14 @@ def test_compacting_write_has_seen_the_changes_beside_an_open_transaction(agent,
         seen = position(agent)
     assert save(agent, seen, WRITER, compacts=True) == OK
     assert save(agent, seen, WRITER) == OK
+
+
+def test_bulk_statement_compacts_only_its_share(person):
+    bulk = "UPDATE products SET price = price + 1 WHERE id > 4;"
+    as_person(person, "INSERT INTO products SELECT generate_series(5, 1004);" + bulk * 8)
+    for compacts in (False, True):
+        begin(person, "READ COMMITTED", compacts)
+        person.execute(bulk)
+        sums = value(person, "SELECT count(*) FROM ringfence.changes WHERE newest IS NOT NULL")
+        person.execute("ROLLBACK")
+        assert 15 < sums < 200
