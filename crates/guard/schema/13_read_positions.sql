@@ -24,6 +24,8 @@
 -- A write adds these to the settings of section 10:
 --   ringfence.writer             The ID for its change records.
 --   ringfence.checks_positions   `on` if the triggers must note every row, also one of the subject or one that keeps its values.
+--   ringfence.subject_read       An array for `may_have_missed`: a header, a resource, the snapshot from which that header knows the resource,
+--                                its writer, and the `restored_unix_ms` of that snapshot's epoch. It holds for any write in the transaction.
 
 -- One row with the time at which the guard noticed the last recovery. PostgreSQL empties an unlogged table in every crash recovery and
 -- promotion, also if only one process has crashed, which leaves the server's start time as it was.
@@ -196,7 +198,7 @@ BEGIN
         RETURN;
     END IF;
 
-    -- Each write parses its header three times, and PostgreSQL takes longer to start a query for that than to run this loop.
+    -- Each write parses its header, and PostgreSQL takes longer to start a query for that than to run this loop.
     general := '{}';
     FOREACH item IN ARRAY coalesce(string_to_array(header, ','), '{}') LOOP
         item := btrim(item, E' \t');
@@ -231,6 +233,12 @@ BEGIN
             WHERE is_own OR NOT has_own GROUP BY split_part(sent, '.', 1) ORDER BY 1 LIMIT 2);
     END IF;
 END $$;
+
+-- Returns the position from which a parsed header knows a resource, or null if it has none or those of several epochs. A null resource
+-- stands for any that has no direct read.
+CREATE FUNCTION ringfence.position_for(resource text, general text[], direct jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(direct->>resource, CASE WHEN cardinality(general) = 1 THEN general[1] END)
+$$;
 
 -- Returns the positions of an attempt's approval, in the form whose plain position stands for all other reads. The cluster reorders a
 -- long header when it shortens it, and the write's own header has been checked in full.
@@ -287,7 +295,9 @@ DECLARE
     own ringfence.written_resource[];
     is_outdated boolean;
     database_id text;
+    restored_unix_ms bigint;
     rejection jsonb;
+    ignored boolean;
 BEGIN
     IF is_effect THEN
         PERFORM ringfence.wait_for_rows(attempt);
@@ -310,6 +320,8 @@ BEGIN
         RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
     END IF;
     sent := ringfence.parse_positions(attempt->>'positions');
+    -- This precedes the call of `epoch`, so that a reseed between the two voids `ringfence.subject_read`.
+    SELECT history.database_id, history.restored_unix_ms INTO database_id, restored_unix_ms FROM ringfence.history WHERE is_only_row;
 
     IF is_checked THEN
         IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
@@ -337,6 +349,9 @@ BEGIN
             FOR place IN 0..jsonb_array_length(verdict->'families') - 1 LOOP
                 own := own || (subject, verdict->'families'->>place, verdict->>'version' IS NULL, false)::ringfence.written_resource;
             END LOOP;
+            ignored := set_config('ringfence.subject_read', ARRAY[attempt->>'positions', subject,
+                ringfence.snapshot_of(ringfence.position_for(subject, sent.general, sent.direct), ringfence.epoch())::text,
+                sent.writer, restored_unix_ms::text]::text, true) IS NULL;
             rejection := ringfence.lack_of_read(CASE WHEN is_outdated
                 THEN jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))))
                 ELSE attempt END, own);
@@ -348,7 +363,6 @@ BEGIN
     -- The response must not advance the caller's position, because it shows nothing of the other resources that the caller has read.
     -- It has no version either, which would cover a change that this write has disregarded.
     -- A caller that has read only other databases gets its first position of this one.
-    SELECT history.database_id INTO database_id FROM ringfence.history WHERE is_only_row;
     IF NOT ringfence.is_of_database(sent.general[1], database_id) THEN
         sent.general := '{}';
     END IF;
@@ -503,16 +517,46 @@ BEGIN
     RETURN '%s changed';
 END $$;
 
+-- Spares most writes `find_conflicts`, which parses the header and computes the epoch again. It returns false only if that would find
+-- nothing: the write has changed just its subject, no record of another writer is newer than its read, and the epoch is the same. Only a
+-- reseed can begin an epoch during a transaction, because a restart or a recovery ends that.
+CREATE FUNCTION ringfence.may_have_missed(header text, written ringfence.written_resource[]) RETURNS boolean
+LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    known text[] := nullif(current_setting('ringfence.subject_read', true), '');
+    subject text := known[2];
+    snapshot txid_snapshot := known[3];
+    of_writer uuid := known[4];
+    known_restore bigint := known[5];
+    item ringfence.written_resource := written[1];
+BEGIN
+    IF (cardinality(written) = 1 AND header = known[1] AND item.resource = subject AND snapshot IS NOT NULL) IS NOT TRUE THEN
+        RETURN true;
+    END IF;
+    RETURN NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row AND restored_unix_ms IS NOT DISTINCT FROM known_restore)
+        OR EXISTS (SELECT FROM ringfence.changes
+            WHERE resource = ANY (ARRAY[subject, item.family]) AND transaction_id >= txid_snapshot_xmin(snapshot)
+                AND NOT txid_visible_in_snapshot(transaction_id, snapshot) AND (resource = subject AND writer = of_writer) IS NOT TRUE);
+END $$;
+
 -- Returns a rejection unless the caller has seen the present state of these resources, and had seen it when it requested its approval.
 --
 -- Beside a position, `If-Match` excuses nothing, because a tool may just have fetched an ETag whose content its model has not seen.
 CREATE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    disregards boolean := coalesce(attempt->'disregards_independent' = 'true', false);
-    result record := ringfence.find_conflicts(attempt->>'positions', written, disregards);
-    matched text := attempt #>> '{matched,resource}';
-    has_changed boolean := attempt #> '{matched,present}' <> attempt #> '{matched,version}';
+    disregards boolean;
+    result record;
+    matched text;
+    has_changed boolean;
 BEGIN
+    IF attempt->>'approval' IS NULL AND NOT ringfence.may_have_missed(attempt->>'positions', written) THEN
+        RETURN NULL;
+    END IF;
+
+    disregards := coalesce(attempt->'disregards_independent' = 'true', false);
+    result := ringfence.find_conflicts(attempt->>'positions', written, disregards);
+    matched := attempt #>> '{matched,resource}';
+    has_changed := attempt #> '{matched,present}' <> attempt #> '{matched,version}';
     IF NOT result.has_position AND matched = ANY (result.resources) THEN
         IF has_changed THEN
             RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint, attempt);
@@ -562,7 +606,7 @@ CREATE FUNCTION ringfence.find_conflicts(
 DECLARE
     sent record := ringfence.parse_positions(header);
     epoch text := ringfence.epoch();
-    general txid_snapshot := CASE WHEN cardinality(sent.general) = 1 THEN ringfence.snapshot_of(sent.general[1], epoch) END;
+    general txid_snapshot := ringfence.snapshot_of(ringfence.position_for(NULL, sent.general, sent.direct), epoch);
     snapshot txid_snapshot;
     item ringfence.written_resource;
     conflicts boolean;

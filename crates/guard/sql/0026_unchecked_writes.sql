@@ -831,6 +831,10 @@ END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 26 $$;
 
+CREATE FUNCTION ringfence.position_for(resource text, general text[], direct jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(direct->>resource, CASE WHEN cardinality(general) = 1 THEN general[1] END)
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     is_checked boolean := coalesce(attempt->>'check_positions', 'false') <> 'false';
@@ -841,7 +845,9 @@ DECLARE
     own ringfence.written_resource[];
     is_outdated boolean;
     database_id text;
+    restored_unix_ms bigint;
     rejection jsonb;
+    ignored boolean;
 BEGIN
     IF is_effect THEN
         PERFORM ringfence.wait_for_rows(attempt);
@@ -863,6 +869,7 @@ BEGIN
         RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
     END IF;
     sent := ringfence.parse_positions(attempt->>'positions');
+    SELECT history.database_id, history.restored_unix_ms INTO database_id, restored_unix_ms FROM ringfence.history WHERE is_only_row;
 
     IF is_checked THEN
         IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
@@ -888,6 +895,9 @@ BEGIN
             FOR place IN 0..jsonb_array_length(verdict->'families') - 1 LOOP
                 own := own || (subject, verdict->'families'->>place, verdict->>'version' IS NULL, false)::ringfence.written_resource;
             END LOOP;
+            ignored := set_config('ringfence.subject_read', ARRAY[attempt->>'positions', subject,
+                ringfence.snapshot_of(ringfence.position_for(subject, sent.general, sent.direct), ringfence.epoch())::text,
+                sent.writer, restored_unix_ms::text]::text, true) IS NULL;
             rejection := ringfence.lack_of_read(CASE WHEN is_outdated
                 THEN jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))))
                 ELSE attempt END, own);
@@ -896,7 +906,6 @@ BEGIN
 
     rejection := coalesce(rejection, ringfence.check_shared(attempt, is_admitted => false));
 
-    SELECT history.database_id INTO database_id FROM ringfence.history WHERE is_only_row;
     IF NOT ringfence.is_of_database(sent.general[1], database_id) THEN
         sent.general := '{}';
     END IF;
@@ -904,6 +913,126 @@ BEGIN
     RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
         'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
             subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+END $$;
+
+CREATE FUNCTION ringfence.may_have_missed(header text, written ringfence.written_resource[]) RETURNS boolean
+LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    known text[] := nullif(current_setting('ringfence.subject_read', true), '');
+    subject text := known[2];
+    snapshot txid_snapshot := known[3];
+    of_writer uuid := known[4];
+    known_restore bigint := known[5];
+    item ringfence.written_resource := written[1];
+BEGIN
+    IF (cardinality(written) = 1 AND header = known[1] AND item.resource = subject AND snapshot IS NOT NULL) IS NOT TRUE THEN
+        RETURN true;
+    END IF;
+    RETURN NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row AND restored_unix_ms IS NOT DISTINCT FROM known_restore)
+        OR EXISTS (SELECT FROM ringfence.changes
+            WHERE resource = ANY (ARRAY[subject, item.family]) AND transaction_id >= txid_snapshot_xmin(snapshot)
+                AND NOT txid_visible_in_snapshot(transaction_id, snapshot) AND (resource = subject AND writer = of_writer) IS NOT TRUE);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    disregards boolean;
+    result record;
+    matched text;
+    has_changed boolean;
+BEGIN
+    IF attempt->>'approval' IS NULL AND NOT ringfence.may_have_missed(attempt->>'positions', written) THEN
+        RETURN NULL;
+    END IF;
+
+    disregards := coalesce(attempt->'disregards_independent' = 'true', false);
+    result := ringfence.find_conflicts(attempt->>'positions', written, disregards);
+    matched := attempt #>> '{matched,resource}';
+    has_changed := attempt #> '{matched,present}' <> attempt #> '{matched,version}';
+    IF NOT result.has_position AND matched = ANY (result.resources) THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint, attempt);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
+    IF result.resources <> '{}' AND NOT result.has_position THEN
+        RETURN ringfence.conflict_rejection('precondition_required', result.resources,
+            'the write changes %s, but has no `Ringfence-Read-Position` from a read');
+    ELSIF result.resources <> '{}' THEN
+        RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
+                ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based'),
+            attempt, attempt->>'positions', written);
+    ELSIF attempt->>'approval' IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    result := ringfence.find_conflicts(ringfence.approved_positions(attempt), written, disregards);
+    IF NOT result.has_position AND matched = ANY (result.resources)
+        AND trim('"' FROM attempt #>> '{approval,expected_version}') = attempt #>> '{matched,version}'
+    THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint, attempt);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
+    IF result.resources = '{}' THEN
+        RETURN NULL;
+    ELSIF result.has_position THEN
+        RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
+                ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
+                    || ' after the read on which the approval is based, so the write needs a new approval'),
+            attempt, ringfence.approved_positions(attempt), written);
+    END IF;
+    RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
+        'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`, '
+        'or for a write with only `If-Match`, with that version in `expected_version`'));
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.find_conflicts(
+    header text, written ringfence.written_resource[], disregards_independent boolean, OUT resources text[], OUT has_position boolean
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    sent record := ringfence.parse_positions(header);
+    epoch text := ringfence.epoch();
+    general txid_snapshot := ringfence.snapshot_of(ringfence.position_for(NULL, sent.general, sent.direct), epoch);
+    snapshot txid_snapshot;
+    item ringfence.written_resource;
+    conflicts boolean;
+    versions jsonb;
+BEGIN
+    resources := '{}';
+    has_position := coalesce(sent.general <> '{}', false);
+    IF general IS NOT NULL AND cardinality(written) > 64 THEN
+        written := ringfence.may_conflict(written, general, sent.direct);
+    END IF;
+    IF cardinality(written) IS DISTINCT FROM 1 THEN
+        written := ARRAY(SELECT DISTINCT listed FROM unnest(written) AS listed ORDER BY listed);
+    END IF;
+
+    FOREACH item IN ARRAY written LOOP
+        snapshot := CASE WHEN sent.direct ? item.resource THEN ringfence.snapshot_of(sent.direct->>item.resource, epoch) ELSE general END;
+
+        IF NOT has_position THEN
+            conflicts := NOT item.is_new;
+        ELSIF snapshot IS NULL THEN
+            conflicts := ringfence.has_existed(item);
+        ELSE
+            conflicts := ringfence.has_unseen_change(item.resource, snapshot, sent.writer::uuid, disregards_independent AND NOT item.sets_independent)
+                OR (ringfence.has_unseen_change(item.family, snapshot, NULL, false) AND ringfence.has_existed(item));
+
+            IF conflicts AND sent.direct ? item.resource THEN
+                versions := coalesce(versions, ringfence.read_versions(header, sent.direct));
+                conflicts := NOT ringfence.is_at_version(item, versions->>item.resource);
+            END IF;
+        END IF;
+
+        IF conflicts AND item.resource <> ALL (resources) THEN
+            resources := resources || item.resource;
+            EXIT WHEN cardinality(resources) > 64;
+        END IF;
+    END LOOP;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.is_at_version(item ringfence.written_resource, version text) RETURNS boolean
