@@ -305,6 +305,15 @@ CREATE FUNCTION ringfence.unprotected_tables() RETURNS oid[] LANGUAGE sql SET en
         ORDER BY 1)
 $$;
 
+-- Returns whether the application has a deferrable constraint trigger. Every write asks, and `pg_constraint` has no index for that. But
+-- the constraint of such a trigger depends on it, and `pg_depend` has an index.
+CREATE FUNCTION ringfence.has_deferrable_triggers() RETURNS boolean
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM pg_depend WHERE refclassid = 'pg_trigger'::regclass AND CASE WHEN classid = 'pg_constraint'::regclass
+        THEN (SELECT condeferrable AND connamespace <> 'ringfence'::regnamespace FROM pg_constraint WHERE oid = objid) END);
+END $$;
+
 -- Runs the application's deferred constraints and triggers, which can fail the write or change further rows. It names them, because
 -- `ALL` would include the guard's own, and could not be undone for the rest of the transaction.
 -- `only_triggers` leaves out the constraints, which change no row.
@@ -316,8 +325,12 @@ DECLARE
     due text[];
     due_deferred text[];
 BEGIN
-    -- Most databases have none, and this query is cheaper than the next.
-    IF NOT EXISTS (SELECT FROM pg_constraint WHERE condeferrable AND (contype = 't' OR NOT only_triggers) AND connamespace <> 'ringfence'::regnamespace) THEN
+    -- Most databases have none, and these queries are cheaper than the next.
+    IF only_triggers THEN
+        IF NOT ringfence.has_deferrable_triggers() THEN
+            RETURN;
+        END IF;
+    ELSIF NOT EXISTS (SELECT FROM pg_constraint WHERE condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
         RETURN;
     END IF;
 

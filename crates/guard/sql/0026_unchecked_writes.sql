@@ -1057,6 +1057,48 @@ BEGIN
     RETURN ((ringfence.sum_changes(item.resource, families)).version - own_weight)::text = version;
 END $$;
 
+CREATE FUNCTION ringfence.has_deferrable_triggers() RETURNS boolean
+LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM pg_depend WHERE refclassid = 'pg_trigger'::regclass AND CASE WHEN classid = 'pg_constraint'::regclass
+        THEN (SELECT condeferrable AND connamespace <> 'ringfence'::regnamespace FROM pg_constraint WHERE oid = objid) END);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.run_deferred(only_triggers boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'auto' SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+    immediate text[] := '{}';
+    deferred text[] := '{}';
+    due text[];
+    due_deferred text[];
+BEGIN
+    IF only_triggers THEN
+        IF NOT ringfence.has_deferrable_triggers() THEN
+            RETURN;
+        END IF;
+    ELSIF NOT EXISTS (SELECT FROM pg_constraint WHERE condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
+        RETURN;
+    END IF;
+
+    LOOP
+        SELECT array_agg(DISTINCT name), array_agg(DISTINCT name) FILTER (WHERE NOT EXISTS (SELECT FROM pg_constraint AS namesake
+            WHERE namesake.conname = own.conname AND namesake.connamespace = own.connamespace AND NOT namesake.condeferred))
+        INTO due, due_deferred
+        FROM pg_trigger JOIN pg_constraint AS own ON own.oid = tgconstraint, format('%s.%I', connamespace::regnamespace, conname) AS name
+        WHERE tgrelid = ANY (ARRAY(SELECT oid FROM ringfence.written_tables())) AND tgdeferrable AND name <> ALL (immediate)
+            AND has_schema_privilege(connamespace, 'USAGE') AND (contype = 't' OR NOT only_triggers);
+        EXIT WHEN due IS NULL;
+
+        EXECUTE format('SET CONSTRAINTS %s IMMEDIATE', array_to_string(due, ', '));
+        immediate := immediate || due;
+        deferred := deferred || due_deferred;
+    END LOOP;
+
+    IF deferred <> '{}' THEN
+        EXECUTE format('SET CONSTRAINTS %s DEFERRED', array_to_string(deferred, ', '));
+    END IF;
+END $$;
+
 CREATE FUNCTION ringfence.folded_name(of_name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
 $$;

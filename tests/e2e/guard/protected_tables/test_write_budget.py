@@ -11,13 +11,16 @@ from guard.sql.support import value
 from .shop import checked, direct_read, position
 from .support import CONCLUDE, admit, edit, grant_for
 
-MAX_CALLS, MAX_SCANS = 105, 54
+MAX_CALLS, MAX_SCANS = 106, 54
 
 # Only PostgreSQL 18 calls `reject_virtual_key`.
 CALLS = """SELECT coalesce(sum(calls), 0) FROM pg_stat_xact_user_functions
     WHERE schemaname = 'ringfence' AND funcname <> 'reject_virtual_key'"""
 SCANS = """SELECT sum(pg_stat_get_xact_numscans(oid)) FROM pg_class
     WHERE relnamespace = 'ringfence'::regnamespace"""
+CONSTRAINTS_READ = """SELECT pg_stat_get_xact_tuples_returned(indrelid)
+        + sum(pg_stat_get_xact_tuples_returned(indexrelid))
+    FROM pg_index WHERE indrelid = 'pg_constraint'::regclass GROUP BY indrelid"""
 
 
 def cost_of_write(database: psycopg.Connection, counter: str) -> int:
@@ -48,3 +51,9 @@ def test_the_common_write_stays_within_its_budget(agent, superuser):
 
     print(f"the common write: {calls} calls of PL/pgSQL functions, and {scans} scans of the guard's tables")
     assert 0 < calls <= MAX_CALLS and 0 < scans <= MAX_SCANS
+
+
+def test_the_common_write_reads_no_constraints_of_other_tables(agent):
+    before = cost_of_write(agent, CONSTRAINTS_READ)
+    agent.execute(f"CREATE TABLE other (n integer{', CHECK (n > 0)' * 50})")
+    assert cost_of_write(agent, CONSTRAINTS_READ) <= before
