@@ -139,7 +139,7 @@ def current(postgres):
     "history",
     [
         interleaved,
-        *(pytest.param(seeded(n), id=f"seed-{n}", marks=[pytest.mark.long] * (n > 2)) for n in range(2, 20)),
+        *(pytest.param(seeded(n), id=f"seed-{n}", marks=[pytest.mark.long] * (n != 6)) for n in range(2, 20)),
     ],
 )
 def test_verdicts_and_rows_are_equal(released, current, history):
