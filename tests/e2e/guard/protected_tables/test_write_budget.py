@@ -6,10 +6,10 @@ A new check should stay behind a test that the common write does not pass, and n
 
 import psycopg
 
-from guard.sql.support import value
+from guard.sql.support import migrations, value
 
 from .shop import checked, direct_read, position
-from .support import CONCLUDE, admit, edit, grant_for
+from .support import CONCLUDE, PROTECT, TABLES, admit, dsn_of, edit, grant_for
 
 MAX_CALLS, MAX_SCANS = 106, 54
 
@@ -45,9 +45,12 @@ def cost_of_write(database: psycopg.Connection, counter: str) -> int:
     return int(min(costs))
 
 
-def test_the_common_write_stays_within_its_budget(agent, superuser):
-    superuser.execute("SET track_functions = 'pl'")
-    calls, scans = cost_of_write(superuser, CALLS), cost_of_write(superuser, SCANS)
+def test_the_common_write_stays_within_its_budget(empty):
+    """The database is new, because the past of the shared one can add a query."""
+    empty.execute(migrations() + TABLES + "SET CONSTRAINTS ALL IMMEDIATE;" + PROTECT)
+    with psycopg.connect(dsn_of(empty, "postgres"), autocommit=True) as superuser:
+        superuser.execute("SET track_functions = 'pl'")
+        calls, scans = cost_of_write(superuser, CALLS), cost_of_write(superuser, SCANS)
 
     print(f"the common write: {calls} calls of PL/pgSQL functions, and {scans} scans of the guard's tables")
     assert 0 < calls <= MAX_CALLS and 0 < scans <= MAX_SCANS
