@@ -401,9 +401,10 @@ $$;
 
 -- Returns the highest mark of each mode among the scopes that overlap `of_scope`. These are its resource, the subtrees that cover
 -- that resource and, if `of_scope` is a subtree, the scopes below it that have a mark above `of_fence`. `0` is the character after `/`,
--- so it ends their range.
+-- so it ends their range. A call that was waiting for a lock while migration 26 ran has no `of_fence`.
 CREATE FUNCTION ringfence.overlapping(
-    of_cluster text, of_tenant text, of_scope text, of_fence bigint, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
+    of_cluster text, of_tenant text, of_scope text, of_fence bigint DEFAULT -1,
+    OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
     resource text := ringfence.resource_of(of_scope);

@@ -327,7 +327,8 @@ BEGIN
 END $$;
 
 CREATE FUNCTION ringfence.overlapping(
-    of_cluster text, of_tenant text, of_scope text, of_fence bigint, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
+    of_cluster text, of_tenant text, of_scope text, of_fence bigint DEFAULT -1,
+    OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
     resource text := ringfence.resource_of(of_scope);
