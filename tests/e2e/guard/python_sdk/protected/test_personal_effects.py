@@ -6,6 +6,7 @@ import fastapi
 import pytest
 from fastapi.testclient import TestClient
 from pydantic import BaseModel
+from ringfence import ConfigurationError
 from ringfence.guard import ExternalEffect, Response
 from ringfence.guard.fastapi import guarded, install
 from sqlalchemy.orm import Session
@@ -32,7 +33,6 @@ def test_a_refund_that_changes_no_row_is_paid_once(store, stack):
         payments.append(True)
 
     payments, declines, store.handler = [], [], refund
-    # Without a direct read, `guard_router` would give the route the resource of the whole collection.
     resource = {"resource": RESOURCE} if stack in ("fastapi", "async") else {}
     with store.serving(stack, effect=EFFECT, **resource):
         has_read = store.headers()
@@ -45,6 +45,14 @@ def test_a_refund_that_changes_no_row_is_paid_once(store, stack):
         assert [outcome(store.put(keyed)) for _ in "12"] == [(200, None), (200, "replayed")]
         assert outcome(store.put(keyed | {"Authorization": "bob"})) == (422, "fingerprint_conflict")
         assert (outcome(store.put(store.headers())), len(payments)) == ((200, "created"), 3)
+
+
+def test_guard_router_needs_the_row_of_an_effect(store):
+    with (
+        pytest.raises(ConfigurationError, match="as its `resource`"),
+        store.serving("fastapi", effect=EFFECT),
+    ):
+        pass
 
 
 class Refund(BaseModel):

@@ -142,6 +142,13 @@ class Routers:
             require_parameters(route, path, parameters_of(path))
             if not route.protected:
                 raise ConfigurationError("its handler gets no `Write`; remove `protected`")
+            # An effect that changes no row is checked only against its route's resource.
+            is_unnamed = route.resource == self._paths.own_resource(method, path)
+            if route.effect and is_unnamed and parameters_of(path):
+                raise ConfigurationError(
+                    "an agent could repeat a person's effect, because no path in `direct` names its row; "
+                    "give that row as its `resource`"
+                )
         except ConfigurationError as error:
             raise ConfigurationError(
                 f'cannot guard "{method} {path}": {error}, in `options`; or list the route in `exclude`'
