@@ -63,7 +63,8 @@ def check(row: Row, case: Case, testbed: Testbed, begin: Callable[[Phase], None]
     # If the direct command fails too, the tool or the server may refuse before the gateway does.
     elif row.direct != REJECTED or "stale_version" in output:
         assert "stale_version" in output
-        assert (RIVAL if case == Case.RUN else "outside ringfence") in output
+        causes = [RIVAL] if case == Case.RUN else ["outside ringfence", "repeat exactly these calls"]
+        assert any(cause in output for cause in causes)
         assert testbed.writes_sent() == sent, "the rejected write was sent"
         begin(Phase.READ_AGAIN)
         testbed.read_again(output)

@@ -96,8 +96,8 @@ READS = [select(1), TABLES, COLUMNS, read()]
 UNREAD = {"outside": NOT_PROTECTED, "note": "The agent has made no read that the gateway could repeat."}
 COARSE = {
     "direct": SAFE,
-    "note": "The gateway cannot tell what a call changes, so a change of what the agent has read, or any write by "
-    "another run, requires a new read.",
+    "note": "The gateway cannot tell what a call changes, so a change of what the agent has read, "
+    "or any write by another run, requires a new read.",
 }
 
 READS_100 = ("Reads 100 with `read_query`", [select(1)])

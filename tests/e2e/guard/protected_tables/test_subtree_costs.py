@@ -8,7 +8,8 @@ from guard.sql.support import value
 ROWS_READ = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
     WHERE relnamespace = 'ringfence'::regnamespace AND starts_with(relname, 'marks')"""
 MARKS = """INSERT INTO ringfence.marks (cluster, tenant, scope, exclusive)
-    SELECT 'cluster', 'default', %s || number, %s FROM generate_series(1, %s) AS number ON CONFLICT DO NOTHING"""
+    SELECT 'cluster', 'default', %s || number, %s FROM generate_series(1, %s) AS number
+    ON CONFLICT DO NOTHING"""
 
 
 @pytest.mark.parametrize(

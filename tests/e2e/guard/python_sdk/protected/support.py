@@ -84,5 +84,6 @@ class Row:
         # Most tests are about versions. Those of positions pass `protected` themselves, or `positions`.
         usual: dict[str, Any] = {} if "protected" in options else {"protected": True, "positions": False}
         # All tests share the route, which a second commit would otherwise close.
-        route = Route(resource, "edit", **usual | {"atomic": False} | options)
+        usual["atomic"] = False
+        route = Route(resource, "edit", **usual | options)
         return self._guard.execute(db or self._db, route, self.request(headers), run)
