@@ -177,7 +177,7 @@ BEGIN
 END $$;
 
 -- Records that a route commits twice. A guard also calls this for a person's request, and after a rejection has undone the call in `recheck`.
--- It never waits, and returns false if another transaction was in the way.
+-- It never waits, and returns false if another transaction has locked the row.
 CREATE FUNCTION ringfence.note_repeated_commits(route text) RETURNS boolean LANGUAGE plpgsql STRICT AS $$
 BEGIN
     PERFORM FROM ringfence.history WHERE is_only_row AND route <> ALL (repeated_commits) FOR UPDATE SKIP LOCKED;

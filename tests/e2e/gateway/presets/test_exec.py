@@ -210,12 +210,12 @@ def test_no_file_process_or_listener_outlives_exec(session, gateway, scratch, en
     assert command.run(*CURL, FILE).returncode == 7
 
 
-def test_the_credential_of_a_commands_own_run_ends_with_it(session, gateway, tenant):
+def test_the_credential_of_an_overlapping_command_ends_with_it(session, gateway, tenant):
     _, command = (session(gateway, "--name", "busy") for _ in range(2))
     credential = Api(tenant.cluster.urls, command.env["RINGFENCE_TOKEN"])
     assert gateway.request(credential, "GET", "/api/ops/files/a").status_code == 200
     assert command.finish() == 0
-    assert result(gateway.request(credential, "GET", "/api/ops/files/a")) == (409, "run_ended")
+    assert result(gateway.request(credential, "GET", "/api/ops/files/a")) == (403, "forbidden")
 
 
 def test_a_daemon_can_start_node_after_exec_has_ended(launch, gateway, cleanup, tmp_path):

@@ -214,7 +214,9 @@ def interim_messages(request: Any, step: Step) -> list[str]:
 def final_message(request: Any, step: Step) -> str:
     if step.error or step.result:
         return response(request, "error" if step.error else "result", step.error or step.result)
-    return success(request, content=[{"type": "text", "text": f"done {os.urandom(6).hex()}"}])
+    # The gateway repeats a read before a write, and would take another result for a change.
+    suffix = "reading" if request["params"].get("name") == "read" else os.urandom(6).hex()
+    return success(request, content=[{"type": "text", "text": f"done {suffix}"}])
 
 
 def wait(condition: Callable[[], object]) -> None:
