@@ -10,8 +10,11 @@ from .workload import Json
 
 # These fields are computed from the clock for each response.
 VOLATILE = {"expires_in_ms", "expires_at", "waited_ms", "grant", "statement"}
-# The state has the cause, from which the API words this `detail` for each response.
-REWORDED = ("another copy may still land,", "the upstream may still apply it,")
+# The state has the cause, from which the API words this `detail` or `reason` for each response.
+REWORDED = {
+    "another copy may still land,": "the upstream may still apply it,",
+    "before writing it": "before writing it, and redo the change",
+}
 # Release 0.2.0 did not know this credential, which the API hides in each response.
 NOW_HIDDEN = ("github_token=b", "github_token=(hidden)")
 HIDDEN_CALL = {"$gateway": None}
@@ -58,8 +61,9 @@ def assert_preserved(old: Any, new: Any, at: str = "") -> None:
         assert len(old) == len(new), f"{at} had {len(old)} items and has {len(new)}; the last: {new[-1:]}"
         for index, (before, after) in enumerate(zip(old, new, strict=True)):
             assert_preserved(before, after, f"{at}/{index}")
-    elif at.endswith("/detail") and isinstance(old, str):
-        assert new in (old, old.replace(*REWORDED)), f"{at} was {old!r} and is {new!r}"
+    elif at.endswith(("/detail", "/reason")) and isinstance(old, str):
+        wordings = [old, *(old.replace(*pair) for pair in REWORDED.items())]
+        assert new in wordings, f"{at} was {old!r} and is {new!r}"
     elif at.endswith("/$gateway/request"):
         assert new in (old, old.replace(*NOW_HIDDEN)), f"{at} was {old!r} and is {new!r}"
     else:

@@ -215,7 +215,7 @@ def final_message(request: Any, step: Step) -> str:
     if step.error or step.result:
         return response(request, "error" if step.error else "result", step.error or step.result)
     # The gateway repeats a read before a write, and would take another result for a change.
-    suffix = "reading" if request["params"].get("name") == "read" else os.urandom(6).hex()
+    suffix = "reading" if request["params"].get("name", "").startswith("read") else os.urandom(6).hex()
     return success(request, content=[{"type": "text", "text": f"done {suffix}"}])
 
 

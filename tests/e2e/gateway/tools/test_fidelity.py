@@ -31,11 +31,12 @@ def test_unknown_members_their_order_and_exact_numbers_are_kept(make_site, kind)
     complete = ',"resultType":"complete"'
     result = "{" + RESULT + (complete if "modern" in kind else "") + "}"
     for modern in (False, True):
-        host = site.raw(modern=modern)
+        # With one run, the gateway would repeat the read around the write.
+        hosts = {name: site.raw(modern=modern) for name in ("read", "write")}
         site.server.script(*[Step(result=result)] * 2)
         expected = '{"jsonrpc":"2.0","id":0,"result":{' + RESULT + (complete if modern else "") + "}}"
         for name, slot in (("read", ""), ("write", '"slot":"s",'), ("write", '"slot":"s",')):
-            assert host.call_raw(name, "{" + slot + ARGUMENTS + "}").text == expected
+            assert hosts[name].call_raw(name, "{" + slot + ARGUMENTS + "}").text == expected
     assert ['"arguments":{' + ARGUMENTS + "}" in call["raw"] for call in site.server.calls] == [True] * 4
 
 

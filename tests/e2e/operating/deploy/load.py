@@ -74,9 +74,19 @@ class Agent:
             f"RINGFENCE_DIR=prod/default RINGFENCE_TOKEN={self.token} exec ringfence lease exec "
             "--scope orders/1 --ttl 20s --wait 30s -- sh -c 'echo $RINGFENCE_FENCE; exec sleep infinity'",
         )
-        wait_until("the lease is held", lambda: self.holder.stdout or not self.holder.running)
+        wait_until(
+            "the lease is held", lambda: self.holder.stdout or self.is_frozen or not self.holder.running
+        )
         assert self.holder.running, self.holder.stderr
-        self.fence = int(self.holder.stdout)
+
+    @property
+    def is_frozen(self) -> bool:
+        return not self.holder.stdout and "agents are frozen" in self.holder.stderr
+
+    @property
+    def fence(self) -> int:
+        wait_until("the command has started", lambda: self.holder.stdout)
+        return int(self.holder.stdout)
 
     def write(self, key: str) -> httpx.Response:
         """Like a load balancer, try the other replica if the connection fails, but never retry a response."""

@@ -41,7 +41,7 @@ def test_restore_keeps_fences_and_keys_and_starts_frozen(installation, billing, 
     assert len(after["nodes"]) == 3
 
     new = Agent(installation)
-    assert new.fence > old.fence
+    assert new.is_frozen
     wait_until(
         "both gateways report the freeze", lambda: all(new.write("late").status_code == 403 for _ in GATEWAYS)
     )
@@ -50,6 +50,7 @@ def test_restore_keeps_fences_and_keys_and_starts_frozen(installation, billing, 
         [unknown] = installation.cli("op list --state unknown", "default")["items"]
         installation.cli(f"op resolve {unknown['id']} succeeded --evidence refunded", "default")
     reader.run(unfreeze)
+    assert new.fence > old.fence
     assert [new.write(key).status_code for key in ("early", "late", "new")] == [201] * 3
     new.write("during")
     assert billing.effects == {"early": 1, "during": 1, "late": 2 if source == "backup" else 1, "new": 1}
