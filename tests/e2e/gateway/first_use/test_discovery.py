@@ -102,12 +102,12 @@ def test_a_command_with_a_clean_environment_gets_no_discovered_token(running):
         "ringfence --cluster-dir ringfence-data approval list",
         "RINGFENCE_DIR=src/../ringfence-data ringfence ui",
         "ringfence --cluster-dir ringfence-data gateway",
-        "ringfence --cluster-dir profile approval list",
+        "ringfence --cluster-dir ~/profile approval list",
     ],
     ids=["option", "variable", "gateway", "profile"],
 )
 def test_a_command_gets_no_token_from_a_directory_that_it_names(running, command):
-    running.run("[ -e profile ] || ringfence tenant create named --dir profile")
+    running.run("[ -e ~/profile ] || ringfence tenant create named --dir ~/profile")
     refused = running.attempt(plain(f"unset RINGFENCE_TOKEN RINGFENCE_URL; {command}"))
     assert refused.returncode == 2 and "only its run's credential" in refused.stderr, refused.stderr
 

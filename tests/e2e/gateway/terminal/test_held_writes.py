@@ -35,7 +35,7 @@ def gateway(make_gateway, upstream, tenant):
 
 @pytest.fixture
 def occupied(launch, gateway, tmp_path):
-    """The options of a command that finds its shared run busy, and so gets one that ends with it."""
+    """The options of a command that finds its shared run busy, and so gets a further one."""
     Session(launch, tmp_path, gateway, "--name", "occupied")
     return "--name", "occupied"
 
@@ -63,11 +63,11 @@ def test_a_keyed_request_stays_open_for_the_next_command_of_its_run(hold, tenant
     assert len(upstream.writes) == 1
 
 
-def test_a_keyed_request_is_withdrawn_with_its_run_and_its_retry_asks_again(hold, occupied, tenant, upstream):
+def test_a_keyed_request_stays_open_beside_another_command_too(hold, occupied, tenant, upstream):
     hold(KEYED, *occupied).stop()
-    assert (pending(tenant), upstream.writes) == ([], [])
-    retry = hold(KEYED)
-    approve(tenant, pending_approval(tenant))
+    approval = pending_approval(tenant)
+    retry = hold(KEYED, *occupied)
+    approve(tenant, approval)
     output(retry)
     assert len(upstream.writes) == 1
 
@@ -109,10 +109,9 @@ def test_a_held_write_survives_a_restart_of_the_gateway(
     assert len(upstream.writes) == len(operations(tenant)) == 1
 
 
-@pytest.mark.parametrize(("command", "kill"), [(put(), os.kill), (KEYED, os.killpg)])
-def test_killing_exec_ends_its_run_and_withdraws_its_request(hold, occupied, tenant, upstream, command, kill):
-    kill(hold(command, *occupied).pid, signal.SIGKILL)
-    wait_until("the run has ended", lambda: runs(tenant)[-1]["state"] == "ended", 30)
+@pytest.mark.parametrize("kill", [os.kill, os.killpg])
+def test_killing_an_overlapping_exec_withdraws_its_request(hold, occupied, tenant, upstream, kill):
+    kill(hold(put(), *occupied).pid, signal.SIGKILL)
     wait_until("the request is withdrawn", lambda: not pending(tenant), 30)
     assert upstream.writes == []
 

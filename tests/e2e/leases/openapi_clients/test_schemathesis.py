@@ -20,7 +20,8 @@ UNSTATED = re.compile(
     "|from [1-9]\\d* to 4294967295|floating point.*copy the `summary`"
     # OpenAPI cannot state which query parameters belong together.
     "|pass `run`, `lease`, or `resource` with `at`"
-    # Rules between the fields of a policy.
+    # Rules between the fields of a freeze, and of a policy.
+    "|names the freezes to lift"
     "|retention class .* is not defined|cannot be approved|would lift the limit|to a later rule"
     # JSON Schema cannot exclude the timestamps before 1970.
     '|^(?=.*"field":"[^"]*[._]at").*number too small'

@@ -248,7 +248,8 @@ def test_earlier_approval_with_a_csrf_token_still_matches(guard, db, name):
 
 def test_json_member_named_like_a_csrf_token_is_in_the_command(guard, db, name):
     route = Route("item/{id}", "put", versioned=False, previews=True)
-    assert preview_of(guard, db, name, route, body=b'{"csrf_token": 1}')["command"] == {"csrf_token": 1}
+    command = preview_of(guard, db, name, route, body=b'{"csrf_token": 1}')["command"]
+    assert list(command["csrf_token"]) == ["hmac"]
 
 
 def test_rejection_of_a_form_names_the_missing_option(guard, db, name):
