@@ -217,7 +217,7 @@ impl GatewayRequest {
         if let Self::Write(_, write, _) = self
             && let Some(rules) = &mut write.check
         {
-            (rules.repeats_reads, rules.may_follow_listing) = (false, false);
+            (rules.repeats_reads, rules.may_follow_listing, rules.keeps_no_copy) = (false, false, false);
         } else if let Self::Observe(all) = self {
             for item in &mut all.items {
                 item.tool_result = None;

@@ -245,6 +245,9 @@ pub struct CheckRules {
     /// Whether the body can come from a listing, which shows the content of objects but has no state to compare.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub may_follow_listing: bool,
+    /// Whether the client reads the object by itself for each write, and keeps no copy for a later one.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub keeps_no_copy: bool,
 }
 
 /// The relation between a write and the copy of its object that a client has read.

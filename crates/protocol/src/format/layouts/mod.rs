@@ -199,7 +199,12 @@ record_layout!(with_json WriteRules {
 #[cfg(feature = "json")]
 record_layout!(with_json CheckRules {
     released { objects, extent, kind, max_depth, always_inspects, rejects_unseen, tools, repository, [undone_by] }
-    tagged { 1 => edit since 17, 2 => repeats_reads since 18, 3 => may_follow_listing since 18 }
+    tagged {
+        1 => edit since 17,
+        2 => repeats_reads since 18,
+        3 => may_follow_listing since 18,
+        4 => keeps_no_copy since 18,
+    }
 });
 
 #[cfg(feature = "json")]

@@ -243,8 +243,8 @@ impl State {
             overlaps && (is_parallel || (replaces_all && copies.has_action))
         };
         let run = write.owner.1;
-        let since =
-            if self.has_parallel_copies(run, &copies) { copies.oldest_read } else { copies.last_read };
+        let may_be_older = !rules.keeps_no_copy && self.has_parallel_copies(run, &copies);
+        let since = if may_be_older { copies.oldest_read } else { copies.last_read };
         let changes = self.changes_since(write.owner, write.object(position), rules.extent, since);
         let mut own =
             changes.into_iter().filter(|it| self.gateway.commands().have_same_agent(run, it.change.run));

@@ -221,6 +221,11 @@ impl Model for Kubernetes {
             objects: is_ignored.then(Vec::new),
             // `kubectl label --all` and a server-side apply send a PATCH without a read, and take nothing from a listing.
             may_follow_listing: call.method == Method::PUT,
+            // Helm reads an object twice for one patch, which looks like two tasks.
+            keeps_no_copy: call
+                .headers
+                .get("user-agent")
+                .is_some_and(|it| it.as_bytes().starts_with(b"Helm/")),
             extent: if deletes && has_members { Extent::Container } else { Extent::Object },
             kind: write_kind(call),
             max_depth: if deletes { InspectionDepth::State } else { InspectionDepth::Effect },
