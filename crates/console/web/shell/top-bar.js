@@ -5,7 +5,7 @@ import { formatZone } from "../lib/format.js";
 import { refreshAll } from "../lib/poll.js";
 import { navigate, urls, useLocation } from "../lib/router.js";
 import { isOperator } from "../lib/session.js";
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../lib/ui.js";
+import { html, useLayoutEffect, useRef, useState } from "../lib/ui.js";
 
 function SearchBox() {
   const { pathname, searchParams } = useLocation();
@@ -14,7 +14,7 @@ function SearchBox() {
   useLayoutEffect(() => setText(current), [pathname, current]);
 
   const input = useRef(/** @type {HTMLInputElement | null} */ (null));
-  useEffect(() => {
+  useLayoutEffect(() => {
     /** @param {KeyboardEvent} event */
     function focusOnSlash(event) {
       const isBusy =
