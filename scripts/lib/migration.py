@@ -9,6 +9,8 @@ from pathlib import Path
 GUARD = Path(__file__).resolve().parents[2] / "crates/guard"
 BEGIN = "-- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.\n"
 END = "-- END GENERATED\n"
+LAYERS = ("base", "fence", "rows", "approval", "write", "protect", "api", "upgrade")
+"""The directories of the schema. Each calls only itself and earlier ones."""
 
 # A comment, a string, a quoted name, a word, an operator, or any other character.
 TOKEN = re.compile(r"""--.*|'(?:[^']|'')*'|"[^"]*"|\w+|(?:(?!--)[-+*/<>=~!@#%^&|?:])+|\S""")
@@ -75,6 +77,10 @@ def upgrade(released: str, schema: str) -> str:
     return "\n".join(statements)
 
 
+def schema_files() -> list[Path]:
+    return [path for layer in LAYERS for path in sorted(GUARD.glob(f"schema/{layer}/*.sql"))]
+
+
 def newest_migration() -> tuple[Path, str]:
     """Return the newest migration's file, and the text that it should have."""
     *released, newest = sorted(GUARD.glob("sql/*.sql"))
@@ -83,7 +89,7 @@ def newest_migration() -> tuple[Path, str]:
     if not (begin and end):
         sys.exit(f"{newest} has no generated part; add these lines where its functions belong:\n{BEGIN}{END}")
 
-    schema = sorted(GUARD.glob("schema/*.sql"))
+    schema = schema_files()
     functions = upgrade(*("".join(path.read_text() for path in paths) for paths in (released, schema)))
     return newest, f"{before}{BEGIN}\n{functions}\n{END}{after}"
 

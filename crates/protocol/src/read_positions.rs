@@ -1,4 +1,4 @@
-//! The read positions to which an approval is bound. `crates/guard/schema/13_read_positions.sql` explains their format.
+//! The read positions to which an approval is bound. `crates/guard/schema/rows/positions.sql` explains their format.
 use crate::{name::NameError, text::checked_text};
 use alloc::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
 // The values of a summary to which the guard does not hold the approved write. Its seal names them, because older
-// consoles reject a summary with a further member. `crates/guard/schema/17_sealed_rows.sql` has the format.
+// consoles reject a summary with a further member. `crates/guard/schema/approval/sealed_rows.sql` has the format.
 
 /** @import { Summary } from "./read.js" */
 

@@ -1,4 +1,4 @@
-//! The rules of `schema/07_restores.sql`, for in-process stores.
+//! The rules of `schema/fence/history.sql`, for in-process stores.
 use super::{ClusterDecision, EVERYTHING, Reseeded, UndecidedCluster};
 use crate::{
     FenceState, GuardError, ModeMarks, Realm, Record, Version,

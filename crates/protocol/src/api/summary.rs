@@ -1,5 +1,5 @@
 //! The summary of the rows that a write changes, which a guard makes for an approver.
-//! `crates/guard/schema/15_summaries.sql` computes and checks it.
+//! `crates/guard/schema/approval/summaries.sql` computes and checks it.
 use super::Json;
 use crate::{Fingerprint, claims::SummaryClaim};
 use alloc::{

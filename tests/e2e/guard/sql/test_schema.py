@@ -6,12 +6,22 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from harness import REPOSITORY
-from lib.migration import newest_migration, tokens, upgrade
+from lib.migration import GUARD, STATEMENT, newest_migration, schema_files, tokens, upgrade
 
 from .support import migrations
 
-SCHEMA = "".join(path.read_text() for path in sorted((REPOSITORY / "crates/guard/schema").glob("*.sql")))
+
+def installable(source):
+    """Put the tables and types first, then the functions, and then the statements that can need both."""
+    functions = [match[0] for match in STATEMENT.finditer(source)]
+    others = re.sub(r"--.*", "", STATEMENT.sub("", source))
+    types = re.compile(r"^CREATE (?:UNLOGGED )?(?:TABLE|TYPE) .*?;$", re.MULTILINE | re.DOTALL)
+    return "\n".join([*types.findall(others), *functions, types.sub("", others)])
+
+
+SCHEMA = (GUARD / "schema/overview.sql").read_text() + installable(
+    "".join(path.read_text() for path in schema_files())
+)
 
 RELATIONS = "(SELECT oid FROM pg_class WHERE relnamespace = 'ringfence'::regnamespace)"
 # Each query returns a name and the properties of that object. A null ACL stands for the default one.
@@ -126,8 +136,12 @@ def test_schema_file_defines_each_object_once():
         ("version REPLICA IDENTITY FULL", "version REPLICA IDENTITY DEFAULT", "relation schema_version"),
         ("2) = '00'", "2) = '01'", "trigger ringfence.fence_holders.prune"),
         ("VALUES (6), ", "VALUES ", "rows migrations"),
-        ("-- 8. Triggers", "GRANT SELECT ON ringfence.marks TO PUBLIC;", "relation marks"),
-        ("-- 8. Triggers", "CREATE TYPE ringfence.mode AS ENUM ();", "object type ringfence.mode"),
+        (
+            "GRANT SELECT ON SEQ",
+            "GRANT SELECT ON ringfence.marks TO PUBLIC; GRANT SELECT ON SEQ",
+            "relation marks",
+        ),
+        ("-- Conventions", "CREATE TYPE ringfence.mode AS ENUM ();", "object type ringfence.mode"),
     ],
 )
 def test_comparison_finds_a_change(describe, migrated, old, new, difference):

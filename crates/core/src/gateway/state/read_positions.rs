@@ -1,7 +1,7 @@
 //! The read positions that guarded services have given a run or a job.
 //!
 //! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
-//! `crates/guard/schema/13_read_positions.sql` explains the header in which they travel.
+//! `crates/guard/schema/rows/positions.sql` explains the header in which they travel.
 use crate::{collections::OrdMap, stored::digest::Digest};
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};

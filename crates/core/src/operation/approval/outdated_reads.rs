@@ -1,6 +1,6 @@
 //! Whether a change that a receipt lists has outdated the read on which an approval is based.
 //!
-//! This predicts the guard's check in `crates/guard/schema/13_read_positions.sql`, which still decides. So each doubtful
+//! This predicts the guard's check in `crates/guard/schema/rows/positions.sql`, which still decides. So each doubtful
 //! case keeps the approval. Receipts arrive late and in any order, so their time says nothing.
 use ringfence_protocol::{
     Reason,

@@ -1,4 +1,4 @@
-//! The claim of an effect route. `schema/30_effect_routes.sql` explains its two transactions.
+//! The claim of an effect route. `schema/write/effect_routes.sql` explains its two transactions.
 use super::{
     EffectClaim,
     effect::StoredPlan,

@@ -1,4 +1,4 @@
-//! The mark on the statements of an agent's request. `schema/22_agent_marks.sql` has the check that uses it.
+//! The mark on the statements of an agent's request. `schema/rows/agent_marks.sql` has the check that uses it.
 use std::cell::Cell;
 
 tokio::task_local! {

@@ -1,0 +1,97 @@
+-- A write
+--
+-- It takes three round trips:
+--   BEGIN; begin_write; SAVEPOINT
+--   The handler's statement, and `checkpoint` if the handler takes that for committed
+--   finish_write; COMMIT
+
+-- Admits a write, and returns the verdict of `enter`. A guard keeps `handle` for its later calls about this write, and never reads it.
+--
+-- Most parameters are the members of an attempt, which docs/reference/guard-sql.md describes. The others are:
+--   claims            The verified grant, also in its compact form.
+--   spelling          The same for all IDs that may name one row. Default: `resource`.
+--   is_protected      Sets `compare` and `check_tables`.
+--   check_positions   `rows` or `direct`.
+--   own_version       The version in the service's own column that the write expects, for the verdict's `is_latest`.
+CREATE FUNCTION ringfence.begin_write(
+    claims jsonb, key text, fingerprint text, resource text, action text, spelling text DEFAULT NULL, account text DEFAULT NULL,
+    route text DEFAULT NULL, undecided_route text DEFAULT NULL, is_protected boolean DEFAULT NULL, check_statements boolean DEFAULT NULL,
+    positions text DEFAULT NULL, check_positions text DEFAULT NULL, expected_versions text[] DEFAULT NULL, own_version bigint DEFAULT NULL,
+    leeway_ms bigint DEFAULT 5000, retention_ms bigint DEFAULT NULL, now_unix_ms bigint DEFAULT NULL,
+    approval jsonb DEFAULT NULL, business_key text DEFAULT NULL, other_fingerprints text[] DEFAULT NULL, further_actions text[] DEFAULT NULL,
+    covers text[] DEFAULT NULL, disregards_independent boolean DEFAULT NULL, atomic boolean DEFAULT NULL, summary boolean DEFAULT NULL,
+    denied text DEFAULT NULL, preview boolean DEFAULT NULL, alone boolean DEFAULT NULL, deadline_ms bigint DEFAULT NULL,
+    lookup boolean DEFAULT NULL, may_hold_rows boolean DEFAULT NULL,
+    OUT verdict jsonb, OUT handle text
+) LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := jsonb_build_object('grant', claims, 'key', key, 'fingerprint', fingerprint, 'resource', resource, 'action', action,
+        'leeway_ms', leeway_ms) || jsonb_strip_nulls(jsonb_build_object('account', account, 'route', route, 'undecided_route', undecided_route,
+        'compare', is_protected, 'check_tables', is_protected, 'check_statements', check_statements, 'positions', positions,
+        'check_positions', check_positions, 'expected_versions', expected_versions, 'retention_ms', retention_ms, 'now_unix_ms', now_unix_ms,
+        'approval', approval, 'business_key', business_key, 'other_fingerprints', other_fingerprints, 'further_actions', further_actions,
+        'covers', covers, 'disregards_independent', disregards_independent, 'atomic', atomic, 'summary', summary, 'denied', denied,
+        'preview', preview, 'alone', alone, 'deadline_ms', deadline_ms, 'lookup', lookup, 'may_hold_rows', may_hold_rows));
+BEGIN
+    verdict := ringfence.enter(attempt, coalesce(spelling, resource), own_version);
+    handle := jsonb_build_object('attempt', attempt, 'verdict', verdict - '{body, headers}'::text[]);
+END $$;
+
+-- Raises the rejection that `finish_write` would raise for the changes so far, so that the handler does not act on them.
+CREATE FUNCTION ringfence.checkpoint() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.check_so_far();
+END $$;
+
+-- Checks a write before its handler's own commit, and records its key. Returns the argument of `resume_write`, or null if the transaction
+-- has written nothing. `version` is the new one, if the service keeps its own.
+CREATE FUNCTION ringfence.commit_write(handle text, version bigint DEFAULT NULL, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ringfence.prepare_commit(ringfence.attempt_of(handle, now_unix_ms), version);
+END $$;
+
+-- Guards a later transaction of a write: with `earlier`, the one after its handler's commit, and otherwise that of a claimed effect.
+CREATE FUNCTION ringfence.resume_write(handle text, earlier jsonb DEFAULT NULL) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF earlier IS NOT NULL THEN
+        PERFORM ringfence.continue_write(earlier);
+    ELSIF ringfence.verdict_of(handle) ? 'tracked' THEN
+        PERFORM ringfence.resume(ringfence.attempt_of(handle), ringfence.verdict_of(handle));
+    END IF;
+END $$;
+
+-- Checks a write, and stores its record and its receipt. Every failure is an error, so a guard sends `COMMIT` without waiting.
+--
+-- The parameters are those of `finish`, and the result is that of `settle`. On a protected route, the stored headers get the new version.
+-- `receipt` has the members that are known in advance, and gains the changed resources and that version's ETag.
+CREATE FUNCTION ringfence.finish_write(
+    handle text, status integer, headers jsonb, body bytea, receipt jsonb DEFAULT NULL, state text DEFAULT 'succeeded',
+    reference text DEFAULT NULL, version bigint DEFAULT NULL, fields jsonb DEFAULT '[]', now_unix_ms bigint DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := ringfence.attempt_of(handle, now_unix_ms);
+    verdict jsonb := ringfence.verdict_of(handle);
+    is_deferred boolean := verdict ? 'record_deferred';
+    times integer := verdict->>'begun';
+    result jsonb := '{"protected": false, "version": null}';
+BEGIN
+    IF state = 'succeeded' AND ringfence.is_open(attempt) THEN
+        result := ringfence.conclude(attempt, status, headers, body, version, fields, is_deferred, reference, times);
+    ELSIF state = 'succeeded' AND verdict ? 'tracked' AND attempt->>'deadline_ms' IS NULL THEN
+        RAISE 'this transaction has no admitted write; a handler must not end its transaction or run RESET ALL' USING ERRCODE = 'RF500';
+    ELSE
+        result := result || jsonb_build_object('finished', CASE
+            WHEN is_deferred THEN ringfence.complete(attempt, status, headers, body, state, version, fields, reference)
+            ELSE ringfence.finish(attempt, status, headers, body, state, reference, times, version, fields) END);
+    END IF;
+    IF result->'finished' = 'false' THEN
+        PERFORM ringfence.reject_resolved();
+    END IF;
+
+    IF result->'protected' = 'true' THEN
+        receipt := (receipt - 'resulting_etag') || jsonb_strip_nulls(jsonb_build_object('resulting_etag', '"' || (result->>'version') || '"'));
+    END IF;
+    PERFORM ringfence.queue_receipt(attempt #>> '{grant,iss}', attempt #>> '{grant,tenant}', receipt || coalesce(nullif(result->'written', 'null'), '{}'));
+    RETURN result;
+END $$;

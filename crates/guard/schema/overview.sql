@@ -1,0 +1,44 @@
+-- The guard's PostgreSQL schema, with each table, trigger and function in its current form.
+--
+-- These files are the source. Databases are installed and upgraded by the migrations in `../sql/`, and scripts/generate-migration
+-- writes the functions of the unreleased one from here. Only a change of a table or type is also written there by hand.
+-- tests/e2e/guard/sql/test_schema.py fails if the results differ. docs/reference/guard-sql.md describes what a service calls.
+--
+-- Each directory calls only itself and those above it:
+--   base/       The tables, scopes and rejections. `state.sql` owns the transaction's settings.
+--   fence/      Grants, high-water marks and their locks, idempotency records, and restores.
+--   rows/       Versions of protected tables, read positions, and the conflicts between them.
+--   approval/   Approval statements, rules on changed rows, and summaries.
+--   write/      The order of the checks, from `judge` in `admission.sql` to `settle` in `settlement.sql`.
+--   protect/    Installing the triggers and their generated functions.
+--   api/        The functions that the guards call. Start with `write.sql`.
+--   upgrade/    Functions that only the previous release calls.
+--
+-- A guarded write is one transaction: `judge` checks the request, the service changes its own rows, `settle` checks those rows, and the
+-- response is stored under the request's idempotency key.
+--
+-- Terms
+--   grant     The signed token that proves a lease. `claims` is its payload; see docs/reference/grant.md.
+--   fence     A lease's fencing token. A lease that is granted later has a higher one.
+--   scope     A resource ID such as `a/b`, or a subtree such as `a/b/**`, which covers `a/b` and everything below it.
+--   entry     One scope of a grant, as JSON: `s` is the scope, `m` the mode, `a` the allowed actions and `apr` the actions that
+--             need approval.
+--   mode      `x` (exclusive), `s` (shared) or `o` (optimistic). Two modes conflict unless both are `s` or both are `o`.
+--   mark      A high-water mark: the highest fence that this database has seen for one scope and mode.
+--   attempt   A JSON object that describes one request: its grant, key, fingerprint, resource and action.
+--   verdict   The JSON result of checking an attempt: `permitted`, `done` (replay the stored response) or `refused`.
+--
+-- Conventions
+--   - The prefix `of_` keeps a parameter or variable distinct from the column of the same name.
+--   - `ignored := f() IS NULL` calls `f` for its side effect. PL/pgSQL evaluates a simple assignment without starting a query,
+--     as `PERFORM` would.
+--   - The functions that every write calls plan each query once per connection (`plan_cache_mode`). `enable_seqscan = off` keeps a
+--     plan that was made for a small table from scanning that table after it has grown.
+--   - PostgreSQL plans an SQL function again in each statement that calls it, unless it can inline it. So a function with a query is
+--     written in PL/pgSQL if every write calls it.
+--   - Released guards call these functions, so the names of functions, parameters and columns cannot change.
+
+CREATE SCHEMA IF NOT EXISTS ringfence;
+
+-- Allows a function to appear before the functions that it calls.
+SET LOCAL check_function_bodies = off;

@@ -1,0 +1,98 @@
+-- Rows that a write has only read
+--
+-- A `shared` scope keeps other agents out, but not people. So a scope that names one protected resource is checked against the write's
+-- position, like a resource that it changes. A subtree is not, because a busy one would never pass.
+--
+-- Admission checks first, which keeps a stale write from its handler and its approver. `settle` locks the rows and checks again, so a
+-- person has either committed, which that check sees, or waits for the commit. An external effect and a route with its own version column
+-- have no such second check, and lock the rows at their admission.
+
+-- Returns the resources of an attempt's shared scopes, as the triggers spell them. `is_new` means that one has no row. A table in a schema
+-- that this role cannot use belongs to another service, as one in another database does.
+CREATE FUNCTION ringfence.shared_resources(attempt jsonb) RETURNS ringfence.written_resource[] LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    name text;
+    tables record;
+    stored_name text;
+    shared ringfence.written_resource[] := '{}';
+BEGIN
+    FOR name IN
+        SELECT scope FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text), concat(s) AS scope
+        WHERE m = 's' AND right(scope, 3) <> '/**' AND (
+            SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
+            FROM ringfence.protected_tables WHERE number > 0 AND scope ~ pattern)
+        ORDER BY scope COLLATE "C"
+    LOOP
+        tables := ringfence.tables_of(name);
+        IF tables.has_new_layout THEN
+            PERFORM ringfence.notice_layouts();
+        END IF;
+        stored_name := (ringfence.find_rows(name, needs_count => false)).stored_name;
+        shared := shared || ARRAY(
+            SELECT (coalesce(stored_name, name), family, stored_name IS NULL, false)::ringfence.written_resource FROM unnest(tables.families) AS family);
+    END LOOP;
+    RETURN shared;
+END $$;
+
+-- Returns a rejection if a resource of a shared scope has changed since the reads of the write or of its approval. A write without a
+-- position is based on no read that could be checked.
+CREATE FUNCTION ringfence.check_shared(attempt jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    is_checked_again boolean := attempt @> '{"compare": true}' AND attempt->>'deadline_ms' IS NULL;
+    own_timeout text;
+    shared ringfence.written_resource[];
+    sent record;
+    rejection jsonb;
+BEGIN
+    IF (attempt @> '{"grant": {"scopes": [{"m": "s"}]}}' OR attempt @> '{"grant": {"groups": [{"m": "s"}]}}') IS NOT TRUE
+        OR (is_admitted AND NOT is_checked_again)
+    THEN
+        RETURN NULL;
+    END IF;
+
+    -- As in `yield_to_people`, the agent must lose a deadlock, unless it has already committed a part of its write.
+    own_timeout := current_setting('lock_timeout');
+    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout
+        WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN ringfence.yield_timeout_ms()
+        ELSE '1' END, true);
+    shared := ringfence.shared_resources(attempt);
+    PERFORM ringfence.lock_rows(resource, family) FROM unnest(shared) WHERE is_admitted OR NOT is_checked_again;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+    IF shared = '{}' THEN
+        RETURN NULL;
+    END IF;
+
+    sent := ringfence.parse_positions(attempt->>'positions');
+    -- A version shows that the caller has read, but not when. Only `settle` can tell whether a service with a summary gives positions.
+    IF NOT sent.is_valid OR (sent.general = '{}' AND attempt #>> '{expected_versions,0}' IS NOT NULL
+        AND (ringfence.checks_positions(attempt) OR (attempt->>'positions' IS NOT NULL AND (is_admitted OR NOT attempt @> '{"summary": true}'))))
+    THEN
+        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail', format(
+            'the lease has %s as `shared`, which only a valid `Ringfence-Read-Position` can check; copy that header from the response to '
+            'your read, because an SDK adds it only to a write without `If-Match`', (shared[1]).resource)));
+    END IF;
+
+    rejection := ringfence.shared_conflict(attempt, attempt->>'positions', shared, 'the read on which this write is based');
+    IF rejection IS NULL AND attempt->>'approval' IS NOT NULL THEN
+        rejection := ringfence.shared_conflict(attempt, ringfence.approved_positions(attempt), shared,
+            'the read on which the approval is based, so the write needs a new approval');
+    END IF;
+    RETURN rejection;
+END $$;
+
+-- Does the work of `check_shared` for the positions of one header. Another service may have the URL of a resource, so no guard can tell
+-- that there is none.
+CREATE FUNCTION ringfence.shared_conflict(attempt jsonb, header text, shared ringfence.written_resource[], basis text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    result record := ringfence.find_conflicts(header, shared, attempt @> '{"disregards_independent": true}');
+    rejection jsonb;
+BEGIN
+    IF NOT result.has_position OR result.resources = '{}' THEN
+        RETURN NULL;
+    END IF;
+    rejection := ringfence.conflict_rejection('stale_version', result.resources,
+        replace(ringfence.describe_change(header, result.resources), '%s', '%s, which the lease has as `shared`,') || ' after ' || basis);
+    RETURN ringfence.explain_positions(rejection || jsonb_build_object('detail',
+        (rejection->>'detail') || '; if a resource has no such URL, repeat all reads in a new run'), attempt, header, shared);
+END $$;

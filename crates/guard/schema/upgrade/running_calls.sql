@@ -1,0 +1,13 @@
+-- Functions that only a call from before a migration reaches
+--
+-- A write that waits for a migration's lock continues in the earlier bodies of its functions. A later migration can drop these.
+
+-- Rejects the compensation of a saga, during migration 25.
+CREATE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('invalid_transition') WHERE attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$'
+$$;
+
+-- Ends the earlier body of `pass`, during migration 26.
+CREATE FUNCTION ringfence.needs_full_check(
+    of_cluster text, of_tenant text, of_principal text, of_key text, of_resource text, known_timeline text
+) RETURNS boolean LANGUAGE sql AS $$ SELECT true $$;
