@@ -141,7 +141,11 @@ def test_schema_file_defines_each_object_once():
             "GRANT SELECT ON ringfence.marks TO PUBLIC; GRANT SELECT ON SEQ",
             "relation marks",
         ),
-        ("-- Conventions", "CREATE TYPE ringfence.mode AS ENUM ();", "object type ringfence.mode"),
+        (
+            "SET LOCAL check_",
+            "CREATE TYPE ringfence.mode AS ENUM (); SET LOCAL check_",
+            "object type ringfence.mode",
+        ),
     ],
 )
 def test_comparison_finds_a_change(describe, migrated, old, new, difference):
