@@ -100,6 +100,19 @@ BEGIN
             (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
 END $$;
 
+CREATE FUNCTION ringfence.guard_id() RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    origin bytea := (SELECT oidsend(oid) FROM pg_database WHERE datname = current_database())
+        || coalesce((SELECT timestamptz_send(server_start) FROM ringfence.installation), '');
+BEGIN
+    RETURN concat('db.', left(encode(sha256(origin), 'hex'), 16), '.',
+        left(encode(sha256(origin || timestamptz_send(pg_postmaster_start_time())), 'hex'), 16));
+END $$;
+
+CREATE FUNCTION ringfence.server_instance() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT concat(extract(epoch FROM pg_postmaster_start_time()), '/', 'ringfence.marks'::regclass::oid)
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.reserve_locks(entries bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     missing bigint := entries;
@@ -1784,6 +1797,14 @@ BEGIN
     PERFORM ringfence.abandon(), ringfence.set_state('continued_key', '');
 END $$;
 
+CREATE FUNCTION ringfence.stored_topics(topic text) RETURNS text[] LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN topic = 'ringfence/receipts' THEN '{ringfence/receipts, ringfence/receipts/2}' ELSE ARRAY[topic] END
+$$;
+
+CREATE FUNCTION ringfence.claimed_key(message ringfence.outbox, until_unix_ms bigint) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN message.topic = 'ringfence/receipts' THEN split_part(message.key, ' ', 1) || coalesce(' ' || until_unix_ms::text, '') ELSE message.key END
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.finish(
     attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
     of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
@@ -2318,6 +2339,34 @@ BEGIN
     END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.reseed(claims jsonb, scopes text[] DEFAULT '{**}') RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_fence bigint := (claims->>'fence')::bigint;
+    previous_fence bigint;
+    resources bigint;
+    uncovered bigint;
+BEGIN
+    PERFORM ringfence.lock_scopes(of_cluster, of_tenant, '{}', true, true);
+    PERFORM ringfence.reject_partial_restore();
+    SELECT max(greatest(exclusive, shared, optimistic)) INTO previous_fence
+    FROM ringfence.marks WHERE cluster = of_cluster AND tenant = of_tenant AND NOT is_announced;
+    SELECT count(*), count(*) FILTER (WHERE NOT coalesce('**' = ANY (scopes) OR scopes && (ringfence.covering(resource) || resource), false))
+    INTO resources, uncovered
+    FROM (SELECT DISTINCT resource FROM ringfence.operations WHERE cluster = of_cluster AND tenant = of_tenant) AS written;
+    IF uncovered = resources THEN
+        scopes := '{**}';
+        uncovered := 0;
+    END IF;
+    PERFORM ringfence.observe(ringfence.expand_grant(claims));
+    PERFORM ringfence.learn(of_cluster, of_tenant, jsonb_build_array(jsonb_build_object('fence', of_fence,
+        'scopes', (SELECT jsonb_agg(jsonb_build_object('s', scope, 'm', 'x')) FROM unnest(scopes) AS scope))), 0);
+    DELETE FROM ringfence.fence_holders WHERE cluster = of_cluster AND tenant = of_tenant AND fence < of_fence AND '**' = ANY (scopes);
+    RETURN jsonb_build_object('fence', of_fence, 'previous_fence', previous_fence, 'scopes', scopes, 'resources', resources,
+        'uncovered', uncovered, 'version_floor', ringfence.skip_versions());
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.check_changes() RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -2847,6 +2896,146 @@ BEGIN
     WHERE number = table_number AND ringfence.state('defers_warnings') IS DISTINCT FROM 'on';
 END $$;
 
+CREATE FUNCTION ringfence.store_events(of_cluster text, of_tenant text, events jsonb, now_unix_ms bigint DEFAULT NULL) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+    now_ms bigint := coalesce(now_unix_ms, ringfence.now_of('{}'));
+BEGIN
+    PERFORM ringfence.learn(of_cluster, of_tenant, events, now_ms);
+    IF events @? '$[*].withdrawn' THEN
+        PERFORM ringfence.withdraw(of_cluster, events, now_ms);
+    END IF;
+    RETURN ringfence.server_instance();
+END $$;
+
+CREATE FUNCTION ringfence.observe_grant(claims jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.observe(ringfence.expand_grant(claims));
+END $$;
+
+CREATE FUNCTION ringfence.maintain(of_cluster text, of_tenant text, retention_ms bigint, now_unix_ms bigint DEFAULT NULL) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ringfence.retire_before(of_cluster, of_tenant, coalesce(now_unix_ms, ringfence.now_of('{}')) - retention_ms);
+END $$;
+
+CREATE FUNCTION ringfence.describe_database(
+    of_cluster text DEFAULT NULL, of_tenant text DEFAULT NULL, with_families boolean DEFAULT false, with_command_key boolean DEFAULT false,
+    OUT guard_id text, OUT instance text, OUT now_unix_ms bigint, OUT undecided jsonb, OUT families text[], OUT command_key text
+) LANGUAGE plpgsql AS $$
+BEGIN
+    instance := ringfence.server_instance();
+    now_unix_ms := ringfence.now_of('{}');
+    IF has_table_privilege('ringfence.installation', 'SELECT') THEN
+        guard_id := ringfence.guard_id();
+    END IF;
+
+    IF of_cluster IS NOT NULL THEN
+        undecided := ringfence.undecided_clusters(of_cluster, of_tenant);
+    END IF;
+    IF with_families THEN
+        families := ARRAY(SELECT DISTINCT family FROM ringfence.protected_tables WHERE number > 0 ORDER BY 1);
+    END IF;
+    IF with_command_key THEN
+        command_key := ringfence.command_key();
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.post_messages(
+    of_cluster text, of_tenant text, topics text[], keys text[], bodies text[], principals text[] DEFAULT NULL, operations text[] DEFAULT NULL
+) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body, principal, operation)
+    SELECT of_cluster, of_tenant, topic, coalesce(key, ''), body, nullif(principal, ''), nullif(operation, '')
+    FROM unnest(topics, keys, bodies, principals, operations) WITH ORDINALITY AS posted (topic, key, body, principal, operation, place) ORDER BY place;
+END $$;
+
+CREATE FUNCTION ringfence.claim_messages(
+    of_cluster text, of_tenant text, of_topic text, of_claimant text, max_count integer, claim_ms bigint DEFAULT 60000,
+    in_order boolean DEFAULT true, max_bytes bigint DEFAULT NULL, now_unix_ms bigint DEFAULT NULL,
+    OUT messages jsonb, OUT pending integer
+) LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    topics text[] := ringfence.stored_topics(of_topic);
+    now_ms bigint := coalesce(now_unix_ms, ringfence.now_of('{}'));
+    oldest bigint[];
+    chosen bigint[];
+    first_blocked bigint;
+BEGIN
+    messages := '[]';
+    SELECT count(*) INTO pending
+    FROM (SELECT FROM ringfence.outbox WHERE cluster = of_cluster AND tenant = of_tenant AND topic = ANY (topics) LIMIT max_count) AS counted;
+    IF pending = 0 THEN
+        RETURN;
+    END IF;
+
+    oldest := ARRAY(
+        SELECT number FROM unnest(topics) AS stored_topic, LATERAL (
+            SELECT number FROM ringfence.outbox WHERE cluster = of_cluster AND tenant = of_tenant AND topic = stored_topic
+                AND (in_order OR of_claimant IS NULL OR ringfence.is_claimable(outbox, of_claimant, now_ms))
+            ORDER BY number LIMIT max_count) AS of_each
+        ORDER BY number LIMIT max_count);
+    IF max_bytes IS NOT NULL THEN
+        oldest := ARRAY(
+            SELECT number FROM (
+                SELECT number, sum(octet_length(body)) OVER (ORDER BY number) - octet_length(body) AS earlier_bytes
+                FROM ringfence.outbox WHERE number = ANY (oldest)) AS sized
+            WHERE earlier_bytes < max_bytes);
+    END IF;
+
+    chosen := oldest;
+    IF of_claimant IS NOT NULL THEN
+        chosen := ARRAY(SELECT number FROM ringfence.outbox
+            WHERE number = ANY (oldest) AND ringfence.is_claimable(outbox, of_claimant, now_ms) ORDER BY number FOR UPDATE SKIP LOCKED);
+        IF in_order AND cardinality(chosen) < cardinality(oldest) THEN
+            first_blocked := (SELECT min(number) FROM unnest(oldest) AS number WHERE number <> ALL (chosen));
+            chosen := ARRAY(SELECT number FROM unnest(chosen) AS number WHERE number < first_blocked);
+        END IF;
+        UPDATE ringfence.outbox SET claimant = of_claimant, claimed_until_unix_ms = now_ms + claim_ms, key = ringfence.claimed_key(outbox, now_ms + claim_ms)
+        WHERE number = ANY (chosen);
+    END IF;
+
+    SELECT coalesce(jsonb_agg(jsonb_build_object('number', number, 'topic', topic, 'key', ringfence.claimed_key(outbox, NULL), 'body', body,
+        'principal', principal, 'operation', operation) ORDER BY number), '[]')
+    INTO messages FROM ringfence.outbox WHERE number = ANY (chosen);
+END $$;
+
+CREATE FUNCTION ringfence.end_messages(of_claimant text, delivered bigint[], released bigint[] DEFAULT '{}', invalid bigint[] DEFAULT '{}')
+RETURNS void LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+BEGIN
+    DELETE FROM ringfence.outbox WHERE number = ANY (delivered) AND (of_claimant IS NULL OR claimant = of_claimant);
+    IF cardinality(released || invalid) > 0 THEN
+        UPDATE ringfence.outbox SET claimant = NULL, claimed_until_unix_ms = NULL, key = ringfence.claimed_key(outbox, NULL),
+            topic = CASE WHEN number = ANY (invalid) THEN 'ringfence/receipts/invalid' ELSE topic END
+        WHERE number = ANY (released || invalid) AND (of_claimant IS NULL OR claimant = of_claimant);
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.begin_read(
+    resource text DEFAULT NULL, is_direct boolean DEFAULT false, needs_position boolean DEFAULT true,
+    OUT read_position text, OUT version bigint, OUT direct_header text, OUT families jsonb
+) LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' AS $$
+BEGIN
+    IF NOT needs_position THEN
+        version := ringfence.version(resource);
+    ELSIF resource IS NULL THEN
+        read_position := ringfence.read_position();
+    ELSE
+        direct_header := ringfence.direct_read(resource);
+        read_position := split_part(split_part(direct_header, ',', 1), '=', 2);
+        version := nullif(split_part(split_part(direct_header, ';', 2), '=', 1), '');
+    END IF;
+
+    IF is_direct THEN
+        PERFORM FROM ringfence.protected_tables WHERE resource IS NULL OR resource LIKE replace(family, '{}', '%') OFFSET 1 LIMIT 1;
+        IF FOUND THEN
+            families := ringfence.resource_tables(resource);
+        ELSE
+            families := '[]';
+        END IF;
+    END IF;
+END $$;
+
 CREATE FUNCTION ringfence.begin_write(
     claims jsonb, key text, fingerprint text, resource text, action text, spelling text DEFAULT NULL, account text DEFAULT NULL,
     route text DEFAULT NULL, undecided_route text DEFAULT NULL, is_protected boolean DEFAULT NULL, check_statements boolean DEFAULT NULL,
@@ -3016,6 +3205,14 @@ CREATE FUNCTION ringfence.repeated_effect(known ringfence.operations, now_unix_m
             WHEN 'unknown' THEN 'has an unknown outcome, so this request did nothing; ask the service''s owner to resolve it'
             ELSE 'has already run, so this request did nothing; read the resource to see its result' END)))
     FROM ringfence.state_at(known, now_unix_ms) AS state
+$$;
+
+CREATE FUNCTION ringfence.is_claimable(message ringfence.outbox, of_claimant text, now_unix_ms bigint) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN message.claimant <> of_claimant AND message.claimed_until_unix_ms > now_unix_ms THEN false
+        WHEN message.topic <> 'ringfence/receipts' THEN true
+        WHEN message.claimant = of_claimant AND message.key = ringfence.claimed_key(message, message.claimed_until_unix_ms) THEN true
+        ELSE coalesce(substring(message.key FROM ' ([0-9]+)$')::bigint, 0) <= now_unix_ms END
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$

@@ -22,7 +22,7 @@ BEGIN
         scopes := '{**}';
         uncovered := 0;
     END IF;
-    PERFORM ringfence.observe(claims);
+    PERFORM ringfence.observe(ringfence.expand_grant(claims));
     PERFORM ringfence.learn(of_cluster, of_tenant, jsonb_build_array(jsonb_build_object('fence', of_fence,
         'scopes', (SELECT jsonb_agg(jsonb_build_object('s', scope, 'm', 'x')) FROM unnest(scopes) AS scope))), 0);
     DELETE FROM ringfence.fence_holders WHERE cluster = of_cluster AND tenant = of_tenant AND fence < of_fence AND '**' = ANY (scopes);
