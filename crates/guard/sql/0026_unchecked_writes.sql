@@ -2941,6 +2941,238 @@ BEGIN
     END IF;
 END $$;
 
+CREATE FUNCTION ringfence.fail_write(
+    handle text, ending text DEFAULT 'rolled_back', receipt jsonb DEFAULT NULL, claims jsonb DEFAULT NULL,
+    status integer DEFAULT NULL, headers jsonb DEFAULT NULL, body bytea DEFAULT NULL, reference text DEFAULT NULL,
+    columns jsonb DEFAULT NULL, seen_version bigint DEFAULT NULL, repeats_commits boolean DEFAULT false, now_unix_ms bigint DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := CASE WHEN handle IS NOT NULL THEN ringfence.attempt_of(handle, now_unix_ms) END;
+    verdict jsonb := CASE WHEN handle IS NOT NULL THEN ringfence.verdict_of(handle) END;
+    of_cluster text := coalesce(claims, attempt->'grant')->>'iss';
+    of_tenant text := coalesce(claims, attempt->'grant')->>'tenant';
+    is_recorded boolean := true;
+    state text;
+BEGIN
+    IF claims IS NOT NULL THEN
+        PERFORM ringfence.observe(ringfence.expand_grant(claims));
+    ELSIF verdict ? 'failover' THEN
+        PERFORM ringfence.notice_failover();
+    END IF;
+
+    CASE (CASE WHEN handle IS NULL THEN 'rolled_back' ELSE ending END)
+    WHEN 'rolled_back' THEN
+        NULL;
+    WHEN 'freed' THEN
+        is_recorded := CASE WHEN verdict ? 'record_deferred' THEN ringfence.abandon() ELSE ringfence.free(attempt, (verdict->>'begun')::integer) END;
+    WHEN 'unexplained' THEN
+        is_recorded := ringfence.record_unknown(attempt);
+    WHEN 'committed' THEN
+        state := ringfence.fail_committed(attempt, status, headers, body);
+        is_recorded := coalesce(state = CASE WHEN status IS NULL THEN 'unknown' ELSE 'failed' END, false);
+        PERFORM ringfence.note_repeated_commits(attempt->>'undecided_route') WHERE repeats_commits AND state IS NOT NULL;
+    WHEN 'failed', 'unknown' THEN
+        is_recorded := ringfence.finish(attempt, status, headers, body, ending, reference, (verdict->>'begun')::integer);
+    END CASE;
+
+    IF columns IS NOT NULL AND handle IS NOT NULL THEN
+        PERFORM ringfence.note_failed_approval(attempt, columns);
+    END IF;
+    IF is_recorded OR ending = 'unexplained' THEN
+        PERFORM ringfence.queue_receipt(of_cluster, of_tenant, receipt);
+    END IF;
+    RETURN jsonb_build_object('is_recorded', is_recorded, 'state', state, 'changed_fields',
+        CASE WHEN seen_version IS NOT NULL THEN ringfence.changed_since(of_cluster, of_tenant, attempt->>'resource', seen_version) END);
+END $$;
+
+CREATE FUNCTION ringfence.look_up(
+    claims jsonb, keys text[], responses boolean DEFAULT false, account text DEFAULT NULL,
+    leeway_ms bigint DEFAULT 5000, retention_ms bigint DEFAULT 86400000, now_unix_ms bigint DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    clock jsonb := jsonb_build_object('now_unix_ms', now_unix_ms);
+BEGIN
+    IF ringfence.now_of(clock) >= (claims->>'exp')::numeric * 1000 + leeway_ms THEN
+        RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease'));
+    END IF;
+
+    claims := ringfence.expand_grant(claims);
+    PERFORM ringfence.observe(claims);
+    PERFORM set_config('synchronous_commit', 'on', true) FROM ringfence.installation WHERE current_setting('synchronous_commit') = 'off' FOR KEY SHARE;
+
+    now_unix_ms := ringfence.now_of(clock);
+    RETURN jsonb_build_object('fenced', claims @> '{"scopes": [{"m": "x"}]}', 'records', (
+        SELECT coalesce(jsonb_object_agg(key, jsonb_build_object('state', ringfence.state_at(operation, now_unix_ms), 'status', status,
+            'headers', CASE WHEN is_shown THEN headers END, 'body', CASE WHEN is_shown THEN replace(encode(body, 'base64'), E'\n', '') END)), '{}')
+        FROM ringfence.operations AS operation, LATERAL (
+            SELECT responses AND status IS NOT NULL AND now_unix_ms < ended_unix_ms + retention_ms AND (operation.account <> look_up.account) IS NOT TRUE
+                AND jsonb_path_query_array(claims, '$.scopes[*].s') ?| (ringfence.covering(resource) || resource) AS is_shown) AS checked
+        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = ANY (keys)));
+END $$;
+
+CREATE FUNCTION ringfence.find_operations(
+    cluster text, tenant text, principal text DEFAULT NULL, key text DEFAULT NULL, with_adopted boolean DEFAULT true,
+    for_update boolean DEFAULT false, max_count integer DEFAULT 100, now_unix_ms bigint DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    clusters text[] := cluster || ARRAY(SELECT known.other FROM ringfence.other_clusters(cluster, tenant) AS known WHERE with_adopted AND known.is_adopted);
+    records ringfence.operations[];
+BEGIN
+    now_unix_ms := ringfence.now_of(jsonb_build_object('now_unix_ms', now_unix_ms));
+    IF key IS NULL THEN
+        records := ARRAY(SELECT stored FROM ringfence.operations AS stored
+            WHERE stored.cluster = ANY (clusters) AND stored.tenant = tenant AND stored.state IN ('running', 'unknown')
+                AND ringfence.state_at(stored, now_unix_ms) = 'unknown' ORDER BY stored.deadline_unix_ms LIMIT max_count);
+    ELSE
+        PERFORM FROM ringfence.operations AS stored
+        WHERE for_update AND stored.cluster = ANY (clusters) AND stored.tenant = tenant AND stored.principal = principal AND stored.key = key FOR UPDATE;
+        records := ARRAY(SELECT stored FROM ringfence.operations AS stored
+            WHERE stored.cluster = ANY (clusters) AND stored.tenant = tenant AND stored.principal = principal AND stored.key = key
+            ORDER BY stored.cluster <> cluster, stored.cluster LIMIT 1);
+    END IF;
+
+    RETURN to_jsonb(ARRAY(SELECT to_jsonb(stored) || jsonb_build_object('body', encode(stored.body, 'base64'),
+        'current_state', ringfence.state_at(stored, now_unix_ms), 'left_ms', stored.deadline_unix_ms - now_unix_ms) FROM unnest(records) AS stored));
+END $$;
+
+CREATE FUNCTION ringfence.resolve_operation(
+    cluster text, tenant text, principal text, key text, state text, status integer DEFAULT NULL, headers jsonb DEFAULT NULL,
+    body bytea DEFAULT NULL, reference text DEFAULT NULL, receipt jsonb DEFAULT NULL, begun integer DEFAULT NULL,
+    deadline_unix_ms bigint DEFAULT NULL, is_own_claim boolean DEFAULT false, journal text DEFAULT NULL, version bigint DEFAULT NULL,
+    fields jsonb DEFAULT NULL, now_unix_ms bigint DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    attempt jsonb := jsonb_build_object('key', key, 'now_unix_ms', now_unix_ms,
+        'grant', jsonb_build_object('iss', cluster, 'tenant', tenant, 'principal', principal));
+    known ringfence.operations;
+BEGIN
+    SELECT * INTO known FROM ringfence.operations AS stored
+    WHERE stored.cluster = cluster AND stored.tenant = tenant AND stored.principal = principal AND stored.key = key FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN ringfence.refusal('not_found');
+    END IF;
+
+    now_unix_ms := ringfence.now_of(attempt);
+    IF NOT (ringfence.state_at(known, now_unix_ms) = 'unknown' OR (is_own_claim AND known.state = 'running'))
+        OR known.begun <> begun OR coalesce(known.deadline_unix_ms, 0) <> deadline_unix_ms
+    THEN
+        RETURN ringfence.refusal('invalid_transition', jsonb_build_object('state', ringfence.state_at(known, now_unix_ms)));
+    END IF;
+    IF state = 'freed' AND NOT is_own_claim AND known.deadline_unix_ms > now_unix_ms THEN
+        RETURN ringfence.refusal('operation_in_progress', jsonb_build_object('left_ms', known.deadline_unix_ms - now_unix_ms));
+    END IF;
+
+    IF state = 'freed' THEN
+        PERFORM ringfence.free(attempt);
+    ELSIF state = 'running' THEN
+        UPDATE ringfence.operations AS stored SET reference = reference
+        WHERE stored.cluster = cluster AND stored.tenant = tenant AND stored.principal = principal AND stored.key = key;
+    ELSE
+        PERFORM ringfence.finish(attempt, status, headers, body, state, reference, made => version, fields => fields);
+    END IF;
+    PERFORM ringfence.queue_receipt(coalesce(journal, cluster), tenant, receipt);
+    RETURN NULL;
+END $$;
+
+CREATE FUNCTION ringfence.recent_writes(handle text, search text, version bigint, window_ms bigint, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := ringfence.attempt_of(handle, now_unix_ms);
+    of_cluster text := attempt #>> '{grant,iss}';
+    of_tenant text := attempt #>> '{grant,tenant}';
+    own text := attempt->>'resource';
+    folded text := translate(lower(own), '0+-._', '');
+    since_unix_ms bigint := ringfence.now_of(attempt) - window_ms;
+    writes ringfence.operations[];
+BEGIN
+    CASE search
+    WHEN 'replacement' THEN
+        writes := ARRAY(
+            WITH indexed AS NOT MATERIALIZED (
+                SELECT stored, changed_to, ended_unix_ms FROM ringfence.operations AS stored
+                WHERE cluster = of_cluster AND tenant = of_tenant AND resource = own AND changed_fields IS NOT NULL AND ended_unix_ms >= since_unix_ms)
+            SELECT stored FROM (
+                SELECT * FROM indexed WHERE changed_to >= version UNION ALL SELECT * FROM indexed WHERE changed_to IS NULL
+                ORDER BY ended_unix_ms DESC, changed_to DESC LIMIT 1) AS latest
+            WHERE CASE WHEN changed_to IS NULL THEN version > 0 WHEN version > 0 THEN changed_to > version ELSE NOT EXISTS (
+                SELECT FROM ringfence.operations AS later
+                WHERE later.status IS NOT NULL AND later.ended_unix_ms >= latest.ended_unix_ms AND later.cluster = of_cluster AND later.tenant = of_tenant
+                    AND later.resource = own AND later.changed_to IS NULL AND later.state = 'succeeded' AND later.outcome = 'created' OFFSET 0) END);
+    WHEN 'spellings' THEN
+        writes := ARRAY(SELECT stored FROM ringfence.operations AS stored
+            WHERE cluster = of_cluster AND tenant = of_tenant AND status IS NOT NULL AND changed_to > version AND ended_unix_ms >= since_unix_ms
+                AND resource <> own AND translate(lower(resource), '0+-._', '') = folded);
+    WHEN 'latest', 'any_latest' THEN
+        writes := ARRAY(
+            WITH recent AS NOT MATERIALIZED (
+                SELECT stored, resource, status, changed_to, changed_fields, ended_unix_ms FROM ringfence.operations AS stored
+                WHERE cluster = of_cluster AND tenant = of_tenant AND state = 'succeeded' AND outcome = 'created' AND ended_unix_ms >= since_unix_ms)
+            SELECT DISTINCT ON (resource) stored FROM (
+                SELECT * FROM recent WHERE resource = own AND changed_fields IS NOT NULL AND changed_to >= version
+                UNION ALL SELECT * FROM recent WHERE search = 'any_latest' AND status IS NOT NULL AND translate(lower(resource), '0+-._', '') = folded) AS listed
+            ORDER BY resource, ended_unix_ms DESC, changed_to DESC);
+    END CASE;
+
+    RETURN to_jsonb(ARRAY(
+        SELECT jsonb_build_object('resource', resource, 'principal', principal, 'key', key, 'made', changed_to::text) FROM unnest(writes)
+        UNION ALL SELECT jsonb_build_object('resource', resource, 'principal', principal, 'key', key || ' ' || deadline_unix_ms) FROM ringfence.operations
+        WHERE search IN ('latest', 'any_latest') AND cluster = of_cluster AND tenant = of_tenant AND resource = own AND changed_fields IS NOT NULL
+            AND changed_to >= version AND state <> 'succeeded' AND deadline_unix_ms >= since_unix_ms
+            AND (principal, key) <> (attempt #>> '{grant,principal}', attempt->>'key')));
+END $$;
+
+CREATE FUNCTION ringfence.inspect_write(
+    question text, handle text DEFAULT NULL, resource text DEFAULT NULL, action text DEFAULT NULL, relation text DEFAULT NULL,
+    now_unix_ms bigint DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := CASE WHEN handle IS NOT NULL THEN ringfence.attempt_of(handle, now_unix_ms) END;
+BEGIN
+    CASE question
+    WHEN 'running_effects' THEN
+        now_unix_ms := ringfence.now_of(attempt);
+        RETURN to_jsonb(ARRAY(SELECT other.resource FROM ringfence.operations AS other
+            WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND other.resource <> attempt->>'resource'
+                AND state IN ('running', 'unknown') AND deadline_unix_ms > now_unix_ms));
+    WHEN 'left_ms' THEN
+        RETURN to_jsonb((attempt->>'deadline_unix_ms')::bigint - ringfence.now_of(attempt));
+    WHEN 'inner_resource' THEN
+        RETURN ringfence.lack_of_cover(attempt, resource);
+    WHEN 'inner_action' THEN
+        RETURN coalesce(ringfence.denial(attempt || jsonb_build_object('action', action), resource), (
+            SELECT ringfence.refusal(coalesce(own->>'error', 'approval_required'), jsonb_build_object('scope', scope->>'s'))
+            FROM ringfence.expand_grant(attempt->'grant') AS claims, jsonb_array_elements(claims->'scopes') AS scope,
+                jsonb_build_object('grant', claims - 'rules', 'resource', scope->>'s', 'covers', NULL) AS whole_scope,
+                ringfence.cover(attempt || whole_scope) AS enclosing,
+                ringfence.cover(attempt || whole_scope || jsonb_build_object('action', action, 'further_actions', NULL)) AS own
+            WHERE enclosing->>'verdict' = 'permitted' AND (own->>'verdict' = 'refused' OR own->'needs_approval' = 'true')
+            ORDER BY scope->>'s' LIMIT 1));
+    WHEN 'has_changes' THEN
+        RETURN to_jsonb(ringfence.has_changed_subject() OR ringfence.has_notes());
+    WHEN 'missed_changes' THEN
+        RETURN to_jsonb(NOT EXISTS (SELECT FROM ringfence.written_tables()) AND EXISTS (SELECT FROM ringfence.changes
+            WHERE changed_at >= transaction_timestamp() AND run IS NULL AND transaction_id IS DISTINCT FROM txid_current_if_assigned()));
+    WHEN 'checks_rows' THEN
+        RETURN to_jsonb(ringfence.notes_all_rows()
+            AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass(relation) AND starts_with(tgname, 'ringfence_record')));
+    END CASE;
+END $$;
+
+CREATE FUNCTION ringfence.hold_commit(resource text, holds boolean DEFAULT true) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF holds THEN
+        SET CONSTRAINTS ringfence.unfinished DEFERRED;
+        INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence)
+        VALUES ('', '', '', txid_current() || ' ' || resource, '', resource, '', '', '', 0) ON CONFLICT DO NOTHING;
+        RETURN true;
+    END IF;
+    DELETE FROM ringfence.operations
+    WHERE cluster = '' AND tenant = '' AND principal = '' AND key = (SELECT txid_current() || ' ' || hold_commit.resource);
+    RETURN FOUND;
+END $$;
+
 CREATE FUNCTION ringfence.post_messages(
     of_cluster text, of_tenant text, topics text[], keys text[], bodies text[], principals text[] DEFAULT NULL, operations text[] DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql AS $$
@@ -3011,6 +3243,41 @@ BEGIN
     END IF;
 END $$;
 
+CREATE FUNCTION ringfence.describe_tables(names text[] DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+BEGIN
+    IF names IS NULL THEN
+        RETURN to_jsonb(ARRAY(
+            SELECT jsonb_build_object('table_name', table_name, 'template', template, 'is_dropped',
+                to_regclass(table_name) IS NULL AND number NOT IN (SELECT number FROM ringfence.installed_recorders()))
+            FROM ringfence.protected_tables ORDER BY template, table_name));
+    END IF;
+
+    RETURN to_jsonb(ARRAY(
+        WITH wanted AS (SELECT name, place, to_regclass(name) AS relation FROM unnest(names) WITH ORDINALITY AS listed (name, place)),
+        installed AS MATERIALIZED (
+            SELECT relation, jsonb_build_object('template', template, 'ignore', ignore, 'independent', independent, 'show', show,
+                'generated', generated) AS options
+            FROM ringfence.installed_recorders() JOIN ringfence.protected_tables USING (number)
+            WHERE relation IN (SELECT relation FROM wanted) AND to_regclass(table_name) = relation AND ringfence.layout_of(relation) IS NOT NULL)
+        SELECT jsonb_build_object('columns', columns,
+            'is_table', EXISTS (SELECT FROM pg_class WHERE oid = wanted.relation AND relkind IN ('r', 'p')),
+            'is_excluded', EXISTS (SELECT FROM ringfence.excluded_tables WHERE table_name = ringfence.name_of(wanted.relation)),
+            'installed', (SELECT options FROM installed WHERE installed.relation = wanted.relation LIMIT 1),
+            'entries', ARRAY(SELECT jsonb_build_object('table_name', table_name, 'template', template,
+                'has_columns', ringfence.template_columns(template) <@ columns) FROM ringfence.protections_of(name)))
+        FROM wanted, ringfence.columns_of(wanted.relation) AS columns ORDER BY place));
+END $$;
+
+CREATE FUNCTION ringfence.keep_protection(relation regclass, template text, ignore text[], independent text[], show text[], generated text[])
+RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF NOT ringfence.is_protected_as(relation, template, ignore, independent, show, generated) THEN
+        RETURN false;
+    END IF;
+    PERFORM ringfence.refresh_columns(relation);
+    RETURN true;
+END $$;
+
 CREATE FUNCTION ringfence.begin_read(
     resource text DEFAULT NULL, is_direct boolean DEFAULT false, needs_position boolean DEFAULT true,
     OUT read_position text, OUT version bigint, OUT direct_header text, OUT families jsonb
@@ -3060,9 +3327,14 @@ BEGIN
     handle := jsonb_build_object('attempt', attempt, 'verdict', verdict - '{body, headers}'::text[]);
 END $$;
 
-CREATE FUNCTION ringfence.checkpoint() RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.checkpoint(checks_changes boolean DEFAULT true, retains_locks boolean DEFAULT false) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM ringfence.check_so_far();
+    IF retains_locks THEN
+        PERFORM ringfence.retain_advisory_locks();
+    END IF;
+    IF checks_changes THEN
+        PERFORM ringfence.check_so_far();
+    END IF;
 END $$;
 
 CREATE FUNCTION ringfence.commit_write(handle text, version bigint DEFAULT NULL, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb
@@ -3082,7 +3354,8 @@ END $$;
 
 CREATE FUNCTION ringfence.finish_write(
     handle text, status integer, headers jsonb, body bytea, receipt jsonb DEFAULT NULL, state text DEFAULT 'succeeded',
-    reference text DEFAULT NULL, version bigint DEFAULT NULL, fields jsonb DEFAULT '[]', now_unix_ms bigint DEFAULT NULL
+    reference text DEFAULT NULL, version bigint DEFAULT NULL, fields jsonb DEFAULT '[]', now_unix_ms bigint DEFAULT NULL,
+    is_deletion boolean DEFAULT false
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     attempt jsonb := ringfence.attempt_of(handle, now_unix_ms);
@@ -3102,6 +3375,10 @@ BEGIN
     END IF;
     IF result->'finished' = 'false' THEN
         PERFORM ringfence.reject_resolved();
+    END IF;
+    IF is_deletion THEN
+        UPDATE ringfence.operations SET changed_fields = '[]' WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}'
+            AND principal = attempt #>> '{grant,principal}' AND key = attempt->>'key';
     END IF;
 
     IF result->'protected' = 'true' THEN
@@ -3205,6 +3482,10 @@ CREATE FUNCTION ringfence.repeated_effect(known ringfence.operations, now_unix_m
             WHEN 'unknown' THEN 'has an unknown outcome, so this request did nothing; ask the service''s owner to resolve it'
             ELSE 'has already run, so this request did nothing; read the resource to see its result' END)))
     FROM ringfence.state_at(known, now_unix_ms) AS state
+$$;
+
+CREATE FUNCTION ringfence.close_route(undecided_route text) RETURNS boolean LANGUAGE sql AS $$
+    SELECT ringfence.note_repeated_commits(undecided_route)
 $$;
 
 CREATE FUNCTION ringfence.is_claimable(message ringfence.outbox, of_claimant text, now_unix_ms bigint) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$

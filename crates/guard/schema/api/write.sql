@@ -38,9 +38,17 @@ BEGIN
 END $$;
 
 -- Raises the rejection that `finish_write` would raise for the changes so far, so that the handler does not act on them.
-CREATE FUNCTION ringfence.checkpoint() RETURNS void LANGUAGE plpgsql AS $$
+--
+-- `retains_locks` makes the session's advisory locks last until the commit. That reads all of `pg_locks`, so a guard asks for it only before
+-- a statement that may release one.
+CREATE FUNCTION ringfence.checkpoint(checks_changes boolean DEFAULT true, retains_locks boolean DEFAULT false) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    PERFORM ringfence.check_so_far();
+    IF retains_locks THEN
+        PERFORM ringfence.retain_advisory_locks();
+    END IF;
+    IF checks_changes THEN
+        PERFORM ringfence.check_so_far();
+    END IF;
 END $$;
 
 -- Checks a write before its handler's own commit, and records its key. Returns the argument of `resume_write`, or null if the transaction
@@ -65,9 +73,11 @@ END $$;
 --
 -- The parameters are those of `finish`, and the result is that of `settle`. On a protected route, the stored headers get the new version.
 -- `receipt` has the members that are known in advance, and gains the changed resources and that version's ETag.
+-- `is_deletion` lets `recent_writes` find a write that has deleted a row with its own version column, and so has made no version.
 CREATE FUNCTION ringfence.finish_write(
     handle text, status integer, headers jsonb, body bytea, receipt jsonb DEFAULT NULL, state text DEFAULT 'succeeded',
-    reference text DEFAULT NULL, version bigint DEFAULT NULL, fields jsonb DEFAULT '[]', now_unix_ms bigint DEFAULT NULL
+    reference text DEFAULT NULL, version bigint DEFAULT NULL, fields jsonb DEFAULT '[]', now_unix_ms bigint DEFAULT NULL,
+    is_deletion boolean DEFAULT false
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     attempt jsonb := ringfence.attempt_of(handle, now_unix_ms);
@@ -87,6 +97,10 @@ BEGIN
     END IF;
     IF result->'finished' = 'false' THEN
         PERFORM ringfence.reject_resolved();
+    END IF;
+    IF is_deletion THEN
+        UPDATE ringfence.operations SET changed_fields = '[]' WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}'
+            AND principal = attempt #>> '{grant,principal}' AND key = attempt->>'key';
     END IF;
 
     IF result->'protected' = 'true' THEN
