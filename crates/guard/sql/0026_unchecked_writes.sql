@@ -1543,52 +1543,6 @@ BEGIN
     ignored := ringfence.set_state('early_locks', locked::text) IS NULL;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.claim_effect(of_continuation jsonb, of_deadline_unix_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    state jsonb := ringfence.current_write();
-    attempt jsonb := state->'attempt';
-    subject text := ringfence.subject();
-    writer text := ringfence.writer();
-    families jsonb := state #> '{verdict,families}';
-    is_untouched boolean := NOT ringfence.has_changed_subject();
-    result jsonb;
-BEGIN
-    PERFORM ringfence.wait_for_rows(attempt);
-
-    IF is_untouched AND state #>> '{verdict,version}' IS NOT NULL THEN
-        PERFORM ringfence.record_change(number, 'UPDATE', subject, 0)
-        FROM (SELECT number FROM ringfence.protected_tables WHERE number > 0 AND families ? family ORDER BY is_parent DESC, number LIMIT 1) AS parent;
-    ELSIF is_untouched AND families IS NOT NULL AND ringfence.checks_positions(attempt) THEN
-        PERFORM ringfence.reject(ringfence.check_written(state,
-            ARRAY(SELECT (subject, family, true, false)::ringfence.written_resource FROM jsonb_array_elements_text(families) AS family)));
-    END IF;
-    result := ringfence.settle(attempt);
-
-    IF attempt ? 'record_deferred' THEN
-        PERFORM ringfence.abandon(), ringfence.claim(attempt, 1, '{}', ringfence.now_of(attempt));
-    END IF;
-    UPDATE ringfence.operations SET deadline_unix_ms = of_deadline_unix_ms, continuation = of_continuation
-        || jsonb_build_object('subject', coalesce(result->>'created', subject), 'writer', writer, 'result', result)
-    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
-        AND key = attempt->>'key';
-
-    IF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'on', true);
-    END IF;
-END $$;
-
-CREATE OR REPLACE FUNCTION ringfence.settle_effect(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
-DECLARE
-    first_result jsonb := ringfence.state('earlier')::jsonb->'result';
-    result jsonb := ringfence.settle(attempt || '{"deadline_ms": 1, "check_tables": true}');
-    version bigint := (first_result->>'version')::bigint + (ringfence.has_changed_subject())::integer;
-BEGIN
-    IF ringfence.has_resized_subject() THEN
-        version := CASE WHEN (ringfence.find_rows(ringfence.subject(), needs_count => false)).row_count > 0 THEN version END;
-    END IF;
-    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed');
-END $$;
-
 CREATE OR REPLACE FUNCTION ringfence.admit_personal_effect(of_resource text) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
     subject text := (ringfence.find_rows(of_resource, needs_count => false)).stored_name;
@@ -1607,65 +1561,6 @@ BEGIN
             'resolve it', subject))));
     END IF;
     PERFORM ringfence.append_change(subject);
-END $$;
-
-CREATE FUNCTION ringfence.claim_personal_effect(effect jsonb) RETURNS jsonb LANGUAGE plpgsql SET lock_timeout = '10s' AS $$
-DECLARE
-    of_tenant text := effect->>'tenant';
-    of_resource text := coalesce((ringfence.find_rows(effect->>'resource', needs_count => false)).stored_name, effect->>'resource');
-    of_cluster text := coalesce(effect->>'cluster', (SELECT min(cluster) FROM ringfence.lives HAVING count(*) = 1), '');
-    clusters text[] := ARRAY[of_cluster, ''] || ARRAY(SELECT other FROM ringfence.other_clusters(of_cluster, of_tenant));
-    verdict jsonb := jsonb_build_object('verdict', 'permitted', 'resource', of_resource);
-    now_unix_ms bigint := ringfence.now_of(effect);
-    attempt jsonb;
-    known ringfence.operations;
-BEGIN
-    IF coalesce(nullif(effect->>'key', ''), effect->>'business_key') IS NULL THEN
-        PERFORM ringfence.admit_personal_effect(of_resource);
-        RETURN verdict;
-    END IF;
-
-    attempt := jsonb_build_object('resource', of_resource, 'action', effect->'action', 'business_key', effect->'business_key',
-        'key', encode(sha256(convert_to(concat_ws(' ', of_resource, effect->>'action',
-            coalesce(nullif(effect->>'key', ''), gen_random_uuid()::text)), 'UTF8')), 'hex'),
-        'fingerprint', 'sha256:' || encode(sha256(convert_to(ringfence.command_key() || (effect->>'request'), 'UTF8')), 'hex'),
-        'deadline_ms', effect->'deadline_ms', 'deadline_unix_ms', now_unix_ms + (effect->>'deadline_ms')::bigint,
-        'now_unix_ms', effect->'now_unix_ms', 'grant', jsonb_build_object('iss', of_cluster, 'tenant', of_tenant,
-            'principal', ringfence.personal_principal(), 'sub', 'run_' || repeat('0', 26), 'lease', 'lse_' || repeat('0', 26), 'fence', 1));
-    LOOP
-        SELECT * INTO known FROM ringfence.operations
-        WHERE cluster = ANY (clusters) AND tenant = of_tenant AND principal = ringfence.personal_principal() AND key = attempt->>'key';
-        IF NOT FOUND THEN
-            SELECT * INTO known FROM ringfence.operations
-            WHERE cluster = ANY (clusters) AND tenant = of_tenant AND resource = of_resource AND action = effect->>'action'
-                AND business_key = effect->>'business_key' AND outcome = 'created' AND state <> 'failed';
-        END IF;
-        EXIT WHEN FOUND;
-
-        PERFORM ringfence.admit_personal_effect(of_resource);
-        IF ringfence.claim(attempt, 1, attempt, now_unix_ms) THEN
-            RETURN verdict || jsonb_build_object('attempt', attempt);
-        END IF;
-    END LOOP;
-
-    verdict := CASE WHEN known.fingerprint = attempt->>'fingerprint' THEN ringfence.told(known,
-        CASE WHEN known.key = attempt->>'key' THEN 'replayed' ELSE 'reused' END, (effect->>'retention_ms')::bigint, now_unix_ms) END;
-    RETURN CASE WHEN verdict->>'verdict' = 'done' THEN verdict ELSE ringfence.repeated_effect(known, now_unix_ms) END;
-END $$;
-
-CREATE FUNCTION ringfence.end_personal_effect(verdict jsonb, of_status integer, of_headers jsonb, of_body bytea) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    attempt jsonb := verdict->'attempt';
-    subject text := (ringfence.find_rows(verdict->>'resource', needs_count => false)).stored_name;
-BEGIN
-    IF of_status BETWEEN 400 AND 499 THEN
-        PERFORM ringfence.free(attempt) WHERE attempt IS NOT NULL;
-        RETURN;
-    END IF;
-
-    PERFORM ringfence.finish(attempt, CASE WHEN of_status < 400 AND of_body IS NOT NULL THEN of_status END, of_headers, of_body,
-        CASE WHEN of_status < 400 THEN 'succeeded' ELSE 'unknown' END) WHERE attempt IS NOT NULL;
-    PERFORM ringfence.append_change(subject) WHERE subject IS NOT NULL;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.prepare_commit(attempt jsonb, made bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
@@ -2941,6 +2836,111 @@ BEGIN
     END IF;
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.claim_effect(of_continuation jsonb, of_deadline_unix_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    attempt jsonb := state->'attempt';
+    subject text := ringfence.subject();
+    writer text := ringfence.writer();
+    families jsonb := state #> '{verdict,families}';
+    is_untouched boolean := NOT ringfence.has_changed_subject();
+    result jsonb;
+BEGIN
+    PERFORM ringfence.wait_for_rows(attempt);
+
+    IF is_untouched AND state #>> '{verdict,version}' IS NOT NULL THEN
+        PERFORM ringfence.record_change(number, 'UPDATE', subject, 0)
+        FROM (SELECT number FROM ringfence.protected_tables WHERE number > 0 AND families ? family ORDER BY is_parent DESC, number LIMIT 1) AS parent;
+    ELSIF is_untouched AND families IS NOT NULL AND ringfence.checks_positions(attempt) THEN
+        PERFORM ringfence.reject(ringfence.check_written(state,
+            ARRAY(SELECT (subject, family, true, false)::ringfence.written_resource FROM jsonb_array_elements_text(families) AS family)));
+    END IF;
+    result := ringfence.settle(attempt);
+
+    IF attempt ? 'record_deferred' THEN
+        PERFORM ringfence.abandon(), ringfence.claim(attempt, 1, '{}', ringfence.now_of(attempt));
+    END IF;
+    UPDATE ringfence.operations SET deadline_unix_ms = of_deadline_unix_ms, continuation = of_continuation
+        || jsonb_build_object('subject', coalesce(result->>'created', subject), 'writer', writer, 'result', result)
+    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+        AND key = attempt->>'key';
+
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.settle_effect(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    first_result jsonb := ringfence.state('earlier')::jsonb->'result';
+    result jsonb := ringfence.settle(attempt || '{"deadline_ms": 1, "check_tables": true}');
+    version bigint := (first_result->>'version')::bigint + (ringfence.has_changed_subject())::integer;
+BEGIN
+    IF ringfence.has_resized_subject() THEN
+        version := CASE WHEN (ringfence.find_rows(ringfence.subject(), needs_count => false)).row_count > 0 THEN version END;
+    END IF;
+    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed');
+END $$;
+
+CREATE FUNCTION ringfence.claim_personal_effect(effect jsonb) RETURNS jsonb LANGUAGE plpgsql SET lock_timeout = '10s' AS $$
+DECLARE
+    of_tenant text := effect->>'tenant';
+    of_resource text := coalesce((ringfence.find_rows(effect->>'resource', needs_count => false)).stored_name, effect->>'resource');
+    of_cluster text := coalesce(effect->>'cluster', (SELECT min(cluster) FROM ringfence.lives HAVING count(*) = 1), '');
+    clusters text[] := ARRAY[of_cluster, ''] || ARRAY(SELECT other FROM ringfence.other_clusters(of_cluster, of_tenant));
+    verdict jsonb := jsonb_build_object('verdict', 'permitted', 'resource', of_resource);
+    now_unix_ms bigint := ringfence.now_of(effect);
+    attempt jsonb;
+    known ringfence.operations;
+BEGIN
+    IF coalesce(nullif(effect->>'key', ''), effect->>'business_key') IS NULL THEN
+        PERFORM ringfence.admit_personal_effect(of_resource);
+        RETURN verdict;
+    END IF;
+
+    attempt := jsonb_build_object('resource', of_resource, 'action', effect->'action', 'business_key', effect->'business_key',
+        'key', encode(sha256(convert_to(concat_ws(' ', of_resource, effect->>'action',
+            coalesce(nullif(effect->>'key', ''), gen_random_uuid()::text)), 'UTF8')), 'hex'),
+        'fingerprint', 'sha256:' || encode(sha256(convert_to(ringfence.command_key() || (effect->>'request'), 'UTF8')), 'hex'),
+        'deadline_ms', effect->'deadline_ms', 'deadline_unix_ms', now_unix_ms + (effect->>'deadline_ms')::bigint,
+        'now_unix_ms', effect->'now_unix_ms', 'grant', jsonb_build_object('iss', of_cluster, 'tenant', of_tenant,
+            'principal', ringfence.personal_principal(), 'sub', 'run_' || repeat('0', 26), 'lease', 'lse_' || repeat('0', 26), 'fence', 1));
+    LOOP
+        SELECT * INTO known FROM ringfence.operations
+        WHERE cluster = ANY (clusters) AND tenant = of_tenant AND principal = ringfence.personal_principal() AND key = attempt->>'key';
+        IF NOT FOUND THEN
+            SELECT * INTO known FROM ringfence.operations
+            WHERE cluster = ANY (clusters) AND tenant = of_tenant AND resource = of_resource AND action = effect->>'action'
+                AND business_key = effect->>'business_key' AND outcome = 'created' AND state <> 'failed';
+        END IF;
+        EXIT WHEN FOUND;
+
+        PERFORM ringfence.admit_personal_effect(of_resource);
+        IF ringfence.claim(attempt, 1, attempt, now_unix_ms) THEN
+            RETURN verdict || jsonb_build_object('attempt', attempt);
+        END IF;
+    END LOOP;
+
+    verdict := CASE WHEN known.fingerprint = attempt->>'fingerprint' THEN ringfence.told(known,
+        CASE WHEN known.key = attempt->>'key' THEN 'replayed' ELSE 'reused' END, (effect->>'retention_ms')::bigint, now_unix_ms) END;
+    RETURN CASE WHEN verdict->>'verdict' = 'done' THEN verdict ELSE ringfence.repeated_effect(known, now_unix_ms) END;
+END $$;
+
+CREATE FUNCTION ringfence.end_personal_effect(verdict jsonb, of_status integer, of_headers jsonb, of_body bytea) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := verdict->'attempt';
+    subject text := (ringfence.find_rows(verdict->>'resource', needs_count => false)).stored_name;
+BEGIN
+    IF of_status BETWEEN 400 AND 499 THEN
+        PERFORM ringfence.free(attempt) WHERE attempt IS NOT NULL;
+        RETURN;
+    END IF;
+
+    PERFORM ringfence.finish(attempt, CASE WHEN of_status < 400 AND of_body IS NOT NULL THEN of_status END, of_headers, of_body,
+        CASE WHEN of_status < 400 THEN 'succeeded' ELSE 'unknown' END) WHERE attempt IS NOT NULL;
+    PERFORM ringfence.append_change(subject) WHERE subject IS NOT NULL;
+END $$;
+
 CREATE FUNCTION ringfence.fail_write(
     handle text, ending text DEFAULT 'rolled_back', receipt jsonb DEFAULT NULL, claims jsonb DEFAULT NULL,
     status integer DEFAULT NULL, headers jsonb DEFAULT NULL, body bytea DEFAULT NULL, reference text DEFAULT NULL,
@@ -3055,7 +3055,7 @@ BEGIN
     END IF;
 
     now_unix_ms := ringfence.now_of(attempt);
-    IF NOT (ringfence.state_at(known, now_unix_ms) = 'unknown' OR (is_own_claim AND known.state = 'running'))
+    IF NOT (ringfence.state_at(known, now_unix_ms) = 'unknown' OR (is_own_claim AND known.state = 'running') OR state = 'referred')
         OR known.begun <> begun OR coalesce(known.deadline_unix_ms, 0) <> deadline_unix_ms
     THEN
         RETURN ringfence.refusal('invalid_transition', jsonb_build_object('state', ringfence.state_at(known, now_unix_ms)));
@@ -3066,7 +3066,7 @@ BEGIN
 
     IF state = 'freed' THEN
         PERFORM ringfence.free(attempt);
-    ELSIF state = 'running' THEN
+    ELSIF state IN ('running', 'referred') THEN
         UPDATE ringfence.operations AS stored SET reference = reference
         WHERE stored.cluster = cluster AND stored.tenant = tenant AND stored.principal = principal AND stored.key = key;
     ELSE

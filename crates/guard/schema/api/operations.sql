@@ -68,6 +68,7 @@ END $$;
 -- `not_found`, `invalid_transition` with the record's `state`, or `operation_in_progress` with `left_ms`.
 --
 --   state                     `succeeded`, `failed`, `canceled` or `unknown`. `freed` deletes the record, and `running` stores only `reference`.
+--                             So does `referred`, in any state, for the ID that a receiver has given to the operation's outbox message.
 --   begun, deadline_unix_ms   Identify a claim, because evidence about an earlier one says nothing about a later one. Null matches any, and 0 no deadline.
 --   is_own_claim              Whether the caller has made that claim. An operator can resolve only an unknown outcome, and cannot free it
 --                             before its deadline, because the call may still be on its way to the provider.
@@ -91,7 +92,7 @@ BEGIN
     END IF;
 
     now_unix_ms := ringfence.now_of(attempt);
-    IF NOT (ringfence.state_at(known, now_unix_ms) = 'unknown' OR (is_own_claim AND known.state = 'running'))
+    IF NOT (ringfence.state_at(known, now_unix_ms) = 'unknown' OR (is_own_claim AND known.state = 'running') OR state = 'referred')
         OR known.begun <> begun OR coalesce(known.deadline_unix_ms, 0) <> deadline_unix_ms
     THEN
         RETURN ringfence.refusal('invalid_transition', jsonb_build_object('state', ringfence.state_at(known, now_unix_ms)));
@@ -102,7 +103,7 @@ BEGIN
 
     IF state = 'freed' THEN
         PERFORM ringfence.free(attempt);
-    ELSIF state = 'running' THEN
+    ELSIF state IN ('running', 'referred') THEN
         UPDATE ringfence.operations AS stored SET reference = reference
         WHERE stored.cluster = cluster AND stored.tenant = tenant AND stored.principal = principal AND stored.key = key;
     ELSE
