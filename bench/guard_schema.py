@@ -4,7 +4,6 @@ import argparse
 import statistics
 import tempfile
 import time
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -23,11 +22,6 @@ from .sdk_guard import TABLES, Cost, cpu_ms, mean, report
 TURNS_PER_ROUND = 12
 WRITES_PER_TURN = 16
 REVOCATIONS = 20
-PASS = f"SELECT ringfence.pass({', '.join(['%s'] * 16)})"
-RECORD = """INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action,
-        run, lease, fence, state, status, ended_unix_ms)
-    VALUES ('cluster', 'default', 'planner', %s, 'f', 'item/1', 'put', 'run', 'lse', 1,
-        'succeeded', 200, 1)"""
 SLOW_TRIGGER = """
     CREATE FUNCTION sleep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(25); RETURN NEW; END';
     CREATE TRIGGER slow BEFORE UPDATE ON releases FOR EACH ROW EXECUTE FUNCTION sleep()"""
@@ -36,20 +30,16 @@ SLEEPING = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 
 @dataclass(frozen=True)
 class Case:
-    """The SDKs call `judge`, and the Rust guard calls `pass`."""
-
-    function: str
     scope: str = "item/1"
     has_new_leases: bool = False
     next_version: str = "version + 1"
 
 
 CASES = {
-    "`judge`": Case("judge"),
-    "`judge`, first write of each lease": Case("judge", has_new_leases=True),
-    "`pass`": Case("pass"),
-    "`pass`, subtree": Case("pass", "item/**"),
-    "`pass`, `next_version`": Case("pass", next_version="ringfence.next_version(version)"),
+    "One row": Case(),
+    "First write of each lease": Case(has_new_leases=True),
+    "Subtree": Case("item/**"),
+    "`next_version`": Case(next_version="ringfence.next_version(version)"),
 }
 
 
@@ -73,30 +63,23 @@ class Writer:
         return Cost(latency_ms, *(each / WRITES_PER_TURN for each in used))
 
     def _write_ms(self) -> float:
-        database, key = self.database, str(uuid.uuid4())
+        database = self.database
         if self.case.has_new_leases:
             self.grant = replace(self.grant, fence=self.grant.fence + 1)
             announce(database, self.grant)
-        attempt, arguments = self.grant.attempt(), self.grant.pass_arguments(key=key)
-        # psycopg takes longer to convert the lists than PostgreSQL takes for the check.
-        arguments = ["{" + ",".join(each) + "}" if isinstance(each, list) else each for each in arguments]
+        attempt = self.grant.attempt()
         update = f"UPDATE items SET version = {self.case.next_version} WHERE id = 1"
         started = time.perf_counter()
         with database.transaction():
-            if self.case.function == "judge":
-                assert judge(database, attempt) == "permitted"
-                database.execute(update)
-                value(database, "SELECT ringfence.finish(%s, 200)", attempt)
-            else:
-                database.execute(PASS, arguments)
-                database.execute(update)
-                database.execute(RECORD, [key])
+            assert judge(database, attempt) == "permitted"
+            database.execute(update)
+            value(database, "SELECT ringfence.finish(%s, 200)", attempt)
         return (time.perf_counter() - started) * 1000
 
 
 def compare(postgres: Postgres, case: Case, rounds: int) -> tuple[list[Cost], list[Cost]]:
     """Return each round's cost on migration 9 and on the current schema, which take turns."""
-    old = Writer(postgres, migrations("000*"), Case(case.function, case.scope, case.has_new_leases))
+    old = Writer(postgres, migrations("000*"), Case(case.scope, case.has_new_leases))
     new = Writer(postgres, migrations(), case)
     costs: dict[Writer, list[Cost]] = {old: [], new: []}
     with old.database, new.database:

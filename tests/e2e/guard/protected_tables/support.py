@@ -6,7 +6,6 @@ from contextlib import contextmanager
 from typing import Any
 
 import psycopg
-from psycopg.types.json import Jsonb
 
 from guard.python_sdk.support import temporary_database
 from guard.sql.grants import Grant
@@ -85,14 +84,6 @@ def admit(database: psycopg.Connection, attempt: Json) -> Any:
     verdict = value(database, "SELECT ringfence.enter(%s, %s->>'resource')", attempt, attempt)
     if verdict["verdict"] == "refused":
         value(database, "SELECT ringfence.reject(%s)", verdict)
-    return verdict
-
-
-def admit_on_fast_path(database: psycopg.Connection, grant: Grant, attempt: Json) -> Any:
-    arguments = [Jsonb(attempt), *grant.pass_arguments(key=attempt["key"])]
-    [(verdict,)] = database.execute(
-        f"SELECT ringfence.judge_at_once(%s::text, {'%s, ' * 16}false)", arguments
-    )
     return verdict
 
 

@@ -12,7 +12,6 @@ from .support import (
     CONCLUDE,
     OK,
     admit,
-    admit_on_fast_path,
     edit,
     grant_for,
     guarded,
@@ -169,20 +168,16 @@ def test_deferred_trigger_is_checked_at_the_commit(agent, note, outcome):
     assert write(agent, request(None, "notes"), CREATE)["outcome"] == outcome
 
 
-@pytest.mark.parametrize("path", ["judge", "enter", "judge_at_once"])
+@pytest.mark.parametrize("path", ["judge", "enter"])
 def test_calls_of_released_guards_are_covered(agent, path):
     grant = grant_for("note/1", "note/3")
     observe(agent, grant)
     for note, outcome in [(1, OK), (2, "out_of_scope"), (3, OK)]:
         attempt = grant.attempt(expected_versions=["7"])
         with transaction(agent) as result:
-            if path == "judge_at_once":
-                assert admit_on_fast_path(agent, grant, attempt) is None
-                agent.execute(edit(note))
-            else:
-                (judge if path == "judge" else admit)(agent, attempt)
-                agent.execute(edit(note))
-                value(agent, "SELECT ringfence.finish(%s, 200)" if path == "judge" else COMPLETE, attempt)
+            (judge if path == "judge" else admit)(agent, attempt)
+            agent.execute(edit(note))
+            value(agent, "SELECT ringfence.finish(%s, 200)" if path == "judge" else COMPLETE, attempt)
         assert result["outcome"] == outcome
 
 

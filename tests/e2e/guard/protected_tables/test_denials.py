@@ -2,16 +2,13 @@
 
 import pytest
 
-from guard.sql.grants import observe
 from guard.sql.support import value
 
 from .support import (
     CONCLUDE,
     OK,
     admit,
-    admit_on_fast_path,
     edit,
-    grant_for,
     request,
     rows,
     transaction,
@@ -105,16 +102,6 @@ def test_handler_is_stopped_at_its_change_to_a_denied_new_row(agent):
         agent.execute("INSERT INTO notes VALUES (7)")
         agent.execute(edit(7))
         pytest.fail("the statement succeeded")
-    assert result["outcome"] == DENIED
-
-
-def test_write_on_the_fast_path_is_denied(agent):
-    grant, attempt = grant_for("note/**"), under([deny("note/2")], request(version(agent)))
-    observe(agent, grant)
-    with transaction(agent) as result:
-        assert admit_on_fast_path(agent, grant, attempt)["verdict"] == "passed"
-        agent.execute(edit(2))
-        value(agent, "SELECT ringfence.settle(%s)", attempt)
     assert result["outcome"] == DENIED
 
 

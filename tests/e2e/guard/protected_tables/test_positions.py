@@ -11,7 +11,6 @@ from .shop import SHOP, STALE, UNREAD, checked, position
 from .support import (
     OK,
     admit,
-    admit_on_fast_path,
     begin,
     grant_for,
     guarded,
@@ -246,15 +245,6 @@ def test_route_can_require_a_direct_read_and_a_version_still_applies(agent, seen
     assert outcome(agent, EDIT, direct, expected_versions=["1"], **route) == STALE
     assert outcome(agent, EDIT, direct, expected_versions=current) == "invalid_precondition"
     assert outcome(agent, EDIT, direct, expected_versions=current, **route) == OK
-
-
-def test_own_resource_is_checked_on_the_fast_path_too(agent, person, seen):
-    grant = grant_for("product/**", "offer/**")
-    observe(agent, grant)
-    person.execute(EDIT)
-    with agent.transaction(force_rollback=True):
-        assert admit_on_fast_path(agent, grant, checked(seen, resource="product/1"))["error"] == STALE
-        assert admit_on_fast_path(agent, grant, checked(seen))["verdict"] == "passed"
 
 
 @on_both_routes

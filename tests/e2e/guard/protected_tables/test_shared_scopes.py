@@ -11,7 +11,6 @@ from .support import (
     CONCLUDE,
     OK,
     admit,
-    admit_on_fast_path,
     edit,
     guarded,
     transaction,
@@ -69,12 +68,10 @@ def test_subtree_and_other_resources_do_not_conflict(agent, person, seen):
         assert outcome(agent, note_write(seen, "writer=" + "a" * 32, shared=shared)) == OK, shared
 
 
-def test_compact_grant_and_the_fast_path_are_checked(agent, person, seen):
+def test_compact_grant_is_checked(agent, person, seen):
     assert outcome(agent, note_write(seen)) == OK
     seen = position(agent)
     person.execute(PRICE)
-    with agent.transaction():
-        assert admit_on_fast_path(agent, grant(), note_write(seen))["error"] == STALE
 
     attempt = note_write(seen)
     attempt["grant"] |= {

@@ -2,7 +2,7 @@
 
 import pytest
 
-from guard.sql.grants import Grant, by_pass, observe
+from guard.sql.grants import Grant, observe
 from guard.sql.support import judge, migrations, value
 
 from .support import (
@@ -11,7 +11,6 @@ from .support import (
     PROTECT,
     TABLES,
     admit,
-    admit_on_fast_path,
     edit,
     grant_for,
     guarded,
@@ -178,23 +177,10 @@ def test_agents_that_change_different_rows_take_turns(agent, connect):
     other, grant, seen = connect(), grant_for("note/1"), version(agent)
     observe(agent, grant)
     other.execute("SET lock_timeout = 10")
-    with agent.transaction(), transaction(other) as result:
-        admit_on_fast_path(agent, grant, request(seen))
-        admit_on_fast_path(other, grant, request(seen))
+    with agent.transaction(force_rollback=True), transaction(other) as result:
+        judge(agent, request(seen))
+        judge(other, request(seen))
     assert result["outcome"] == "busy"
-
-
-def test_fast_path_compares(agent):
-    grant, seen = grant_for("note/1"), version(agent)
-    attempt = request(seen)
-    observe(agent, grant)
-    assert not by_pass(agent, grant)
-    with agent.transaction():
-        assert admit_on_fast_path(agent, grant, attempt)["verdict"] == "passed"
-        agent.execute(edit(1))
-        value(agent, "SELECT ringfence.conclude(%s, 200, '[]', '', NULL, NULL, NULL)", attempt)
-    assert judge(agent, attempt) == "done"
-    assert admit_on_fast_path(agent, grant, request(seen))["error"] == "stale_version"
 
 
 def test_route_with_its_own_version_column_is_not_compared(agent):

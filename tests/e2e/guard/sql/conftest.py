@@ -16,7 +16,7 @@ from harness.cluster import IDLE_TIMERS
 from harness.selection import in_ci
 
 from .examples import LANGUAGES, Example
-from .grants import by_enter, by_judge, by_pass
+from .grants import by_api, by_enter, by_judge
 from .support import Releases, migrations
 
 
@@ -100,7 +100,7 @@ def connect(migrated: str, cleanup: ExitStack) -> Callable[[], psycopg.Connectio
     return lambda: cleanup.enter_context(psycopg.connect(migrated, autocommit=True, options=options))
 
 
-@pytest.fixture(params=[by_enter, by_judge, by_pass])
+@pytest.fixture(params=[by_api, by_enter, by_judge])
 def write(request: pytest.FixtureRequest) -> Any:
     return request.param
 

@@ -12,6 +12,8 @@ from harness import wait_until
 from .support import Json, judge, value
 
 COMPLETE = "SELECT ringfence.complete(%s, 200, '[]', '', 'succeeded', NULL, NULL)"
+# The members of an attempt that have another name in `begin_write`.
+PARAMETERS = {"grant": "claims", "compare": "is_protected", "check_tables": "is_protected"}
 
 
 @dataclass(frozen=True)
@@ -45,24 +47,6 @@ class Grant:
         command = {"key": str(uuid.uuid4()), "fingerprint": "f", "resource": resource, "action": "put"}
         return {"grant": self.claims, **command, **fields}
 
-    def pass_arguments(self, **fields: Any) -> list[object]:
-        """Compute the arguments of `ringfence.pass`, as the Rust guard does."""
-        locks: set[str] = set()
-        modes: dict[str, set[str]] = {}
-        for scope, mode in self.scopes.items():
-            segments = scope.removesuffix("/**").split("/")
-            prefixes = ["/".join(segments[: end + 1]) for end in range(len(segments))]
-            locks.update(prefixes, [scope.removesuffix("**")])
-            for name in [prefixes[-1], *(f"{prefix}/**" for prefix in prefixes)]:
-                modes.setdefault(name, set()).add(mode)
-        only = [[name for name in modes if modes[name] == {mode}] for mode in "so"]
-        subtrees = {scope[:-3]: mode for scope, mode in self.scopes.items() if scope.endswith("/**")}
-        ranges = [[f"{resource}{end}" for resource in subtrees] for end in "/0"]
-        attempt = self.attempt(**fields)
-        names = [self.claims[name] for name in ("iss", "tenant", "inc", "lease", "fence", "principal")]
-        arrays = [sorted(locks), list(self.scopes), list(modes), *only, *ranges, list(subtrees.values())]
-        return [*names, attempt["key"], attempt["resource"], *arrays]
-
 
 def by_judge(database: psycopg.Connection, grant: Grant, **fields: Any) -> bool:
     """Write as a released SDK does, and return whether the write was admitted."""
@@ -84,16 +68,25 @@ def by_enter(database: psycopg.Connection, grant: Grant, **fields: Any) -> bool:
         return verdict["verdict"] == "permitted" and bool(value(database, ending, attempt))
 
 
-def by_pass(database: psycopg.Connection, grant: Grant, **fields: Any) -> bool:
-    try:
-        with database.transaction():
-            database.execute(
-                f"SELECT ringfence.pass({', '.join(['%s'] * 16)})", grant.pass_arguments(**fields)
-            )
-    except psycopg.DatabaseError as error:
-        assert error.sqlstate == "RF001"
-        return False
-    return True
+def begin_write(database: psycopg.Connection, attempt: Json, **others: Any) -> tuple[Any, str]:
+    """Pass the members of an attempt as typed parameters, and return the verdict and the handle."""
+    arguments = {PARAMETERS.get(name, name): member for name, member in (attempt | others).items()}
+    if arguments.get("check_positions") is True:
+        arguments["check_positions"] = "rows"
+
+    names = ", ".join(f"{name} => %s" for name in arguments)
+    values = [Jsonb(member) if isinstance(member, dict) else member for member in arguments.values()]
+    [(verdict, handle)] = database.execute(f"SELECT * FROM ringfence.begin_write({names})", values)
+    return verdict, handle
+
+
+def by_api(database: psycopg.Connection, grant: Grant, **fields: Any) -> bool:
+    with database.transaction():
+        verdict, handle = begin_write(database, grant.attempt(**fields))
+        if verdict["verdict"] != "permitted":
+            return False
+        database.execute("SELECT ringfence.finish_write(%s, 200, '[]', '')", [handle])
+        return True
 
 
 def observe(database: psycopg.Connection, grant: Grant) -> None:
@@ -110,7 +103,7 @@ def announce(database: psycopg.Connection, grant: Grant, **fields: Any) -> None:
 
 
 def repeated(database: psycopg.Connection, grant: Grant) -> Grant:
-    assert by_judge(database, grant) and by_judge(database, grant) and by_pass(database, grant)
+    assert by_judge(database, grant) and by_judge(database, grant)
     return grant
 
 

@@ -64,6 +64,14 @@ def migrations(pattern: str = "*") -> str:
     return "".join(file.read_text() for file in files)
 
 
+def migrations_after_0_2_0() -> str:
+    return migrations("002[6-9]*") + migrations("00[3-9]*")
+
+
+def migrations_of_0_2_0() -> str:
+    return migrations("00[01]*") + migrations("002[0-5]*")
+
+
 def attempt_for(lease: Json, **fields: Any) -> Json:
     """Return an argument for `ringfence.judge` that writes to the first scope of a lease."""
     return {

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from .grants import Grant, announce, by_enter, by_judge, by_pass
+from .grants import Grant, announce, by_api, by_enter, by_judge
 from .support import value
 
 SCOPES = ["/**", "/**", "/p", "/p/**", "/p/r"]
@@ -48,8 +48,7 @@ def test_no_write_overlaps_or_follows_one_of_a_newer_conflicting_grant(connect, 
             grant = rng.choice(grants[-3:])
             if rng.random() < 0.6:
                 announce(database, grant)
-            # The Rust guard uses its fast path only for small grants.
-            write = rng.choice([by_enter, by_judge, by_pass][: 2 if len(grant.scopes) > 32 else 3])
+            write = rng.choice([by_api, by_enter, by_judge])
             commits = rng.random() < 0.9
             with database.transaction(force_rollback=not commits):
                 if rng.random() < 0.5:

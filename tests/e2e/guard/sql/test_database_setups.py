@@ -20,7 +20,7 @@ RECORD_LOCK_TIMEOUT = """
 
 
 def write_three_times(releases, run, name):
-    """Write under one grant. The Rust guard takes its fast path after the first write."""
+    """Write under one grant. Only the first write raises its mark."""
     grant = run.acquire(f"release/{name}")["grant"]
     for precondition in (CREATE, {"If-Match": '"1"'}, {"If-Match": '"2"'}):
         assert error_of(releases.put(name, grant, precondition)) == (200, None)

@@ -10,7 +10,7 @@ import pytest
 
 from harness import Postgres
 
-from .grants import Grant, announce, by_judge, by_pass, observe, repeated
+from .grants import Grant, announce, by_api, by_judge, observe, repeated
 from .support import judge, migrations, value
 
 NOTE = Grant("cluster", 5, {"note/a": "x"})
@@ -49,7 +49,7 @@ def test_reseed_rejects_every_earlier_grant_of_its_cluster(database):
     assert report.pop("version_floor") + 1 == next_version(database)
     assert report == {"fence": 20, "previous_fence": 6, "scopes": ["**"], "resources": 2, "uncovered": 0}
     for grant in (NOTE, ORDER, Grant("cluster", 19, {"unseen": "x"})) * 2:
-        assert not by_pass(database, grant)
+        assert not by_api(database, grant)
         assert judge(database, grant.attempt()) == "stale_fence"
     for grant in (RESEEDER, replace(NOTE, fence=21), foreign):
         repeated(database, grant)
@@ -62,7 +62,7 @@ def test_reseed_reports_uncovered_resources_and_widens_scopes_that_cover_none(da
         with database.transaction(force_rollback=True):
             report = reseed(database, scope)
             assert (report["scopes"], report["uncovered"]) == ([used], uncovered)
-            for write in (by_judge, by_pass):
+            for write in (by_judge, by_api):
                 assert (write(database, NOTE), write(database, ORDER)) == (False, uncovered > 0)
 
 
@@ -92,12 +92,14 @@ def test_failover_requires_a_renewed_grant_and_keeps_replays(database):
         repeated(database, grant)
     assert by_judge(database, NOTE, key="before") and next_version(database) == 1
     fail_over(database)
-    assert not by_pass(database, NOTE) and not by_pass(database, ORDER)
+    for grant in (NOTE, ORDER):
+        with database.transaction(force_rollback=True):
+            assert not by_api(database, grant)
     assert verdict_of(database, NOTE)["failover"]
     within_margin = replace(NOTE, issued_unix_s=int(time.time()) + 4)
     for grant in (NOTE, ORDER, within_margin):
         assert judge(database, grant.attempt()) == "grant_expired"
-        assert not by_pass(database, grant)
+        assert not by_api(database, grant)
     assert judge(database, NOTE.attempt(key="before")) == "done"
     version = next_version(database)
     repeated(database, renewed(NOTE))
@@ -122,7 +124,7 @@ def test_restart_requires_a_renewed_grant_and_keeps_the_version_floor():
         server.restart()
 
         with psycopg.connect(dsn, autocommit=True) as database:
-            assert not by_pass(database, NOTE) and not by_judge(database, NOTE)
+            assert not by_api(database, NOTE) and not by_judge(database, NOTE)
             repeated(database, renewed(NOTE))
             assert next_version(database) == 1
 
@@ -145,7 +147,7 @@ def test_upgrade_keeps_marks_and_needs_no_new_privileges_or_replica_identity(dsn
         assert by_judge(database, replace(NOTE, cluster="earlier"), key="paid")
         repeated(database, NOTE)
         database.execute(migrations("00[12]*") + f"SET ROLE {role}")
-        assert by_pass(database, NOTE) and not by_judge(database, replace(NOTE, fence=4))
+        assert by_api(database, NOTE) and not by_judge(database, replace(NOTE, fence=4))
         assert judge(database, NOTE.attempt(key="paid")) == "outcome_unknown"
         database.execute("SELECT ringfence.decide_cluster('cluster', 'default', 'earlier', 'adopt')")
         fail_over(database)

@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from .grants import Grant, by_judge, by_pass, repeated
+from .grants import Grant, by_api, by_judge, repeated
 from .support import judge, value
 
 OLD = Grant("old", 50, {"order/**": "x"})
@@ -29,7 +29,7 @@ def test_known_keys_are_rejected_until_a_decision(database):
     for fields in (PAID, UNKNOWN, PAID | {"key": "second"}):
         verdict = value(database, "SELECT ringfence.judge(%s)", NEW.attempt(**fields))
         assert (verdict["error"], verdict["other_cluster"]) == ("outcome_unknown", "old")
-    assert not by_pass(database, NEW, **PAID)
+    assert not by_api(database, NEW, **PAID)
 
 
 def test_clusters_share_a_database_without_a_decision(database):
@@ -74,7 +74,7 @@ def test_discarded_records_stay_with_their_cluster(database):
     decide(database, "discard")
     assert value(database, UNDECIDED) == []
     assert value(database, f"SELECT ringfence.retire_before('new', 'default', {2**50})") == 0
-    assert by_judge(database, NEW, **PAID) and by_pass(database, NEW, **UNKNOWN)
+    assert by_judge(database, NEW, **PAID) and by_api(database, NEW, **UNKNOWN)
     assert judge(database, OLD.attempt(**PAID)) == "done"
 
 

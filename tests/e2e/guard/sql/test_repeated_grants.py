@@ -1,8 +1,5 @@
-"""The shortcut for a repeated grant accepts only what the full fence check accepts."""
+"""A grant that the database has seen before is checked as strictly as a new one."""
 
-import json
-import random
-from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -13,12 +10,10 @@ import pytest
 
 from harness.selection import first_in_ci
 
-from .grants import Grant, announce, await_block, by_judge, by_pass, observe, repeated
+from .grants import Grant, await_block, by_judge, observe, repeated
 from .support import judge, migrations, value
 
 MANY = {"a/b": "x"} | {f"a/{number}": "x" for number in range(40)}
-SHORTCUT = "IF NOT is_new_incarnation AND"
-TABLES = ("marks", "lives", "ends", "fence_holders")
 
 
 def claim_effect(database: psycopg.Connection, grant: Grant) -> None:
@@ -51,7 +46,7 @@ def conflicts() -> Iterator[Any]:
         yield pytest.param(scopes, event, id=name)
 
 
-@pytest.mark.matrix_except("by_enter-*", "*-a/b:x-a/b:x", "*-incarnation")
+@pytest.mark.matrix_except("by_api-*", "*-a/b:x-a/b:x", "*-incarnation")
 @pytest.mark.parametrize(("scopes", "event"), list(conflicts()))
 def test_write_waits_for_a_conflict_and_is_rejected_after_its_commit(connect, name, write, scopes, event):
     writer, other = connect(), connect()
@@ -66,7 +61,7 @@ def test_write_waits_for_a_conflict_and_is_rejected_after_its_commit(connect, na
     assert not write(writer, grant)
 
 
-@pytest.mark.matrix_except("by_enter-*", "*-a/b:x-a/b:x", "*-incarnation")
+@pytest.mark.matrix_except("by_api-*", "*-a/b:x-a/b:x", "*-incarnation")
 @pytest.mark.parametrize(("scopes", "event"), list(conflicts()))
 def test_conflict_waits_for_a_running_write(connect, name, write, scopes, event):
     writer, other = connect(), connect()
@@ -86,18 +81,17 @@ def test_other_lease_with_the_same_fence_is_rejected(connect, name, write):
     assert write(database, grant)
 
 
-def test_grant_whose_first_write_was_rolled_back_is_recorded_again(connect, name):
+def test_grant_whose_first_write_was_rolled_back_is_recorded_again(connect, name, write):
     database = connect()
     older, grant = repeated(database, Grant(name, 4, {"a/b": "x"})), Grant(name, 5, {"a/b": "x"})
     with database.transaction():
         with database.transaction(force_rollback=True):
             repeated(database, grant)
-        assert not by_pass(database, grant)
-        assert by_judge(database, grant)
+        assert write(database, grant)
     assert not by_judge(database, older)
 
 
-@pytest.mark.matrix_except("by_enter-*")
+@pytest.mark.matrix_except("by_api-*")
 @pytest.mark.parametrize("analyzed", first_in_ci(False, True))
 def test_plans_for_an_empty_table_do_not_scan_the_records(postgres, dsn, name, write, analyzed):
     postgres.sql(dsn, migrations() + "VACUUM ANALYZE" * analyzed)
@@ -112,75 +106,6 @@ def test_plans_for_an_empty_table_do_not_scan_the_records(postgres, dsn, name, w
             before = value(database, reads)
             assert write(database, grant)
             assert value(database, reads) - before < 20
-
-
-def random_grant(rng: random.Random, cluster: str, fence: int) -> Grant:
-    roots = rng.sample(["a", "a0", "b"], rng.choice([1, 1, 1, 2]))
-    paths = ["", "/**", "/p", "/p/**", "/q", "/p/r"]
-    scopes = {root + rng.choice(paths): rng.choice("xxxxso") for root in roots}
-    return Grant(cluster, fence, scopes, "second" if rng.random() < 0.03 else "first", rng.choice("aaab"))
-
-
-def see(database: psycopg.Connection, grant: Grant) -> tuple[Any, ...]:
-    """Return the result of the fence check, the locks that it holds and the state that it leaves."""
-    locks = """SELECT array_agg((classid, objid, mode)::text ORDER BY classid, objid, mode) FROM pg_locks
-        WHERE locktype = 'advisory' AND pid = pg_backend_pid()"""
-    with database.transaction():
-        result = value(database, f"SELECT ringfence.see(%s, {grant.fence % 5 == 0})", grant.claims)
-        return result, value(database, locks), state(database, grant.cluster)
-
-
-def state(database: psycopg.Connection, cluster: str) -> Any:
-    rows = (f"SELECT t::text FROM ringfence.{name} AS t WHERE cluster = '{cluster}'" for name in TABLES)
-    return value(database, f"SELECT ARRAY({' UNION ALL '.join(rows)} ORDER BY 1)")
-
-
-def remove_shortcut(database: psycopg.Connection) -> None:
-    definition = value(database, "SELECT pg_get_functiondef('ringfence.see'::regproc)")
-    assert definition.count(SHORTCUT) == 2
-    database.execute(definition.replace(SHORTCUT, "IF false AND"))
-
-
-@pytest.mark.parametrize("histories", [2, pytest.param(60, marks=pytest.mark.long)])
-def test_random_histories_match_the_schema_without_the_shortcut(
-    postgres, database, connect, cleanup, histories
-):
-    """Migration 8 has other locks and rows, but must give the same verdicts."""
-    current, reference = connect(), database
-    remove_shortcut(reference)
-    released = cleanup.enter_context(psycopg.connect(postgres.create_database(), autocommit=True))
-    released.execute(migrations("000[1-8]*"))
-    outcomes: Counter[bool] = Counter()
-    for seed in range(histories):
-        rng, cluster, grants = random.Random(seed), f"{histories}-{seed}", []
-        scopes: dict[str, dict[str, str]] = {}
-        for step in range(40):
-            fence = max(1, step + rng.randint(-6, 2))
-            if not grants or rng.random() < 0.3:
-                grants.append(random_grant(rng, cluster, fence))
-            grant = rng.choice(grants[-4:])
-            if rng.random() < 0.15:
-                other = random_grant(rng, cluster, grant.fence)
-                grant = rng.choice([other, replace(grant, holder="b"), replace(grant, incarnation="second")])
-            # `pass` relies on the cluster to announce a lease with the scopes that its first grant has.
-            if scopes.setdefault(grant.claims["lease"], grant.scopes) == grant.scopes and rng.random() < 0.3:
-                end = {"ended": "revoked", "end_fence": grant.fence + 1} if rng.random() < 0.2 else {}
-                for each in (current, reference, released):
-                    announce(each, grant, **end)
-            context = f"seed {seed}, step {step}: {json.dumps(grant.claims)}"
-            before, passed, expected = (
-                state(current, cluster),
-                by_pass(current, grant),
-                by_pass(released, grant),
-            )
-            seen = see(reference, grant)
-            assert see(current, grant) == seen, context
-            assert see(released, grant)[0] == seen[0], context
-            # The fast path admits only a current grant with nothing to record, and is no stricter.
-            is_repeated = seen[0] is None and seen[2] == before
-            assert (expected and is_repeated) <= passed <= is_repeated, context
-            outcomes[passed] += 1
-    assert min(outcomes[True], outcomes[False]) >= 2 * histories
 
 
 def test_settings_of_an_admission_last_until_the_commit(migrated, name):

@@ -11,7 +11,7 @@ import pytest
 
 from harness.selection import in_ci
 
-from .grants import Grant, announce, await_block, by_enter, by_judge, by_pass, observe, repeated, revoke
+from .grants import Grant, announce, await_block, by_api, by_enter, by_judge, observe, repeated, revoke
 from .support import value
 
 
@@ -31,8 +31,9 @@ def other(connect):
 
 
 def assert_waits(database, grant):
-    with pytest.raises(psycopg.errors.LockNotAvailable):
-        by_judge(database, grant)
+    for write in (by_api, by_judge):
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            write(database, grant)
 
 
 @pytest.mark.parametrize("scopes", [{"a/b": "x"}, {"a/**": "x"}, {"a/**": "o"}])
@@ -43,7 +44,6 @@ def test_revocation_takes_effect_during_a_write_and_the_next_holder_waits(slow, 
         revoke(other, grant, 6)
         assert not write(other, grant)
         announce(other, successor)
-        assert not by_pass(other, successor)
         assert_waits(other, successor)
     assert by_judge(other, successor)
 
