@@ -1,171 +1,211 @@
-"""A history has the same verdicts and rows on today's schema as on that of release 0.2.0."""
+"""A history has the same verdicts, rows and records on today's schema as on that of release 0.2.0.
 
-import itertools
-from contextlib import ExitStack, contextmanager
+Today's schema plays it twice: as an upgraded database with the calls of 0.2.0's guards, and as a new one with
+those of `api/write.sql`. A failure prints its episode, which can be the whole history of another test.
+"""
 
-import psycopg
+import json
+import os
+from contextlib import closing
+
 import pytest
 
-from guard.sql.support import migrations, value
+from guard.sql.support import migrations, migrations_after_0_2_0, migrations_of_0_2_0
 
-from .conftest import RESET
-from .shop import SHOP, STALE, checked, direct_read, position
-from .support import CONCLUDE, OK, admit, owned_database, transaction
-from .test_position_histories import WRITES, History, cells, without_waits
+from .side_by_side.calls import ReleasedCalls, TypedCalls
+from .side_by_side.catalog import DISTURBANCES, DURING_WRITE
+from .side_by_side.episodes import VARIANTS, Episode, every_moment, every_variant, seeded
+from .side_by_side.traces import differences, play, start_server
 
-SCHEMA_0_2_0 = migrations("00[01]*") + migrations("002[0-5]*")
-# Compaction depends on transaction IDs, and a vacuum on the time, so neither would repeat in the second run.
-REPEATABLE = """DO $$ DECLARE statement text; BEGIN
-    FOR statement IN
-        SELECT format('CREATE OR REPLACE FUNCTION %s(%s) RETURNS void LANGUAGE plpgsql AS %L',
-            oid::regproc, pg_get_function_arguments(oid), 'BEGIN END')
-        FROM pg_proc WHERE proname IN ('compact', 'merge_records')
-        UNION ALL SELECT format('ALTER TABLE %s SET (autovacuum_enabled = off)', oid::regclass) FROM pg_class
-        WHERE relkind = 'r' AND relnamespace::regnamespace::text IN ('ringfence', 'public')
-    LOOP
-        EXECUTE statement;
-    END LOOP;
-END $$"""
-# These outdate a read without a change record of its resource.
-UPHEAVALS = [
-    "SELECT ringfence.skip_versions()",
-    "TRUNCATE stock",
-    "ALTER TABLE stock DISABLE TRIGGER USER, ENABLE TRIGGER USER; SELECT ringfence.notice_layouts()",
-]
-CHECK = "; SELECT ringfence.check_so_far()"
-SHELVE = "UPDATE stock SET shelf = shelf + 1 WHERE id = 1"
-# The triggers record the change of another run in this way.
-OTHER_RUN = (
-    "INSERT INTO ringfence.changes VALUES ('product/1', 1, txid_current(), DEFAULT, gen_random_uuid())"
-)
+# Further seeds, as in `100-120`.
+FIRST_SEED, LAST_SEED = map(int, os.environ.get("RINGFENCE_HISTORY_SEEDS", "2-4").split("-"))
 
 
-class TracedHistory(History):
-    """Every second write has an early check. A rejection at another stage changes the order of the actors."""
-
-    def __init__(self, seed, connect):
-        super().__init__(seed, connect)
-        self.trace = []
-        self.observer.execute(REPEATABLE)
-
-    def person(self, transactions):
-        return super().person(transactions // 3)
-
-    def agent(self, conversations):
-        return super().agent(conversations // 2)
-
-    def failovers(self, times):
-        database = self.session()
-        for _ in range(times // 2):
-            yield from range(15)
-            with without_waits(database):
-                database.execute(self.random.choice(UPHEAVALS))
-
-    def send(self, database, attempt, script, caller):
-        script += self.random.choice(["", CHECK])
-        result = yield from super().send(database, attempt | {"check_tables": True}, script, caller)
-        self.trace.append((result["outcome"], result.get("resources"), script, cells(self.observer)))
-        return result
+def replaced(function, body):
+    """Return SQL that gives a function another body, whatever its signature is by now."""
+    return f"""DO $do$ BEGIN EXECUTE (
+        SELECT format('CREATE OR REPLACE FUNCTION %s(%s) RETURNS %s LANGUAGE plpgsql AS %L', oid::regproc,
+            pg_get_function_arguments(oid), pg_get_function_result(oid), $body$BEGIN {body}; END$body$)
+        FROM pg_proc WHERE oid = 'ringfence.{function}'::regproc); END $do$;"""
 
 
-def seeded(seed):
-    def run(connect):
-        history = TracedHistory(seed, connect)
-        history.run()
-        return history.trace
-
-    return run
-
-
-def interleaved(connect):
-    """Make each kind of change before each stage of a write to `product/1`. A seed may miss one of these."""
-    agent, other, trace = connect(), connect(), []
-    agent.execute(SHOP + REPEATABLE)
-    cases = [(change, [1]) for change in ["SELECT", SHELVE, OTHER_RUN, *UPHEAVALS]]
-    # Both rows change after the agent's list, and it reads only the first again.
-    cases += [("SELECT", [2]), ("SELECT", [1, 2])]
-
-    for (change, rows), moment in itertools.product(cases, ["admission", "handler", "end"]):
-        listed = position(agent)
-        other.execute("UPDATE products SET price = price + 1")
-        attempt = checked(listed, direct_read(agent, "product/1"), f"writer={1:032x}", resource="product/1")
-        handler = ";".join(WRITES["price"].format(id=row, new="price + 1") for row in rows) + CHECK
-
-        with transaction(agent) as result:
-            for stage in ["admission", "handler", "end"]:
-                if stage == moment:
-                    with without_waits(other):
-                        other.execute(change)
-                if stage == "admission":
-                    verdict = admit(agent, attempt)
-                elif stage == "handler":
-                    agent.execute(handler)
-                else:
-                    value(agent, CONCLUDE, attempt, verdict)
-        trace.append((result["outcome"], result.get("resources"), change, moment, stage, cells(other)))
-    return trace
+# The allowed differences. `test_this_release_orders_a_difference` has those that no history contains.
+#
+# A run no longer conflicts with its own compacted saves. So the reference never compacts, and today's
+# compaction must change no verdict at all.
+NO_COMPACTION = replaced("compact", "RETURN") + replaced("compact_once", "RETURN")
+# `changed` and its header list the caller's outdated copies. With `wrote_nothing`, a conflict may be the
+# handler's own write on a connection that the guard cannot mark.
+NEW_MEMBERS, NEW_HEADER = {"changed", "wrote_nothing"}, "ringfence-changed"
 
 
-def trace_of(dsn, history):
-    with ExitStack() as sessions:
-
-        def connect():
-            return sessions.enter_context(psycopg.connect(dsn, autocommit=True))
-
-        connect().execute(RESET)
-        return history(connect)
+def without_news(item):
+    if isinstance(item, dict):
+        return {name: without_news(member) for name, member in item.items() if name not in NEW_MEMBERS}
+    if isinstance(item, list):
+        return [without_news(each) for each in item if not isinstance(each, list) or each[:1] != [NEW_HEADER]]
+    return item
 
 
-@contextmanager
-def database_with(postgres, schema):
-    with owned_database(postgres) as dsn:
-        postgres.sql(dsn, schema)
-        yield dsn
+def wrong_changed(expected, actual):
+    """`changed` has the resources that 0.2.0's receipt lists, unless the write has created them."""
+    for old, new in zip(expected["writes"], actual["writes"], strict=False):
+        result = old.get("result", {})
+        written = result.get("written") or {"changes": []}
+        if "protected" not in result or "writer" not in old["verdict"] or "change_count" in written:
+            continue
+
+        created = {each["resource"] for each in written["changes"] if each["kind"] == "created"}
+        nested = old.get("nested", {}).get("result", {}).get("written") or {"changes": []}
+        names = {each["resource"] for each in written["changes"] + nested["changes"]} - created
+        if set(json.loads(new.get("result", {}).get("changed", '["absent"]'))) != names:
+            yield f"changed: expected {sorted(names)}, found {new.get('result', {}).get('changed')}"
 
 
-@pytest.fixture(scope="module")
-def released(postgres):
-    with database_with(postgres, SCHEMA_0_2_0) as dsn:
-        yield dsn
+def faults(history, reference, traces):
+    for number, (episode, expected, actual) in enumerate(zip(history, reference, traces, strict=True), 1):
+        if found := [*differences(expected, without_news(actual)), *wrong_changed(expected, actual)]:
+            yield "\n  ".join([f"episode {number}: {episode}", *found[:8]])
 
 
-@pytest.fixture(scope="module")
-def current(postgres):
-    with database_with(postgres, migrations()) as dsn:
-        yield dsn
+def on_released(server, history):
+    return list(play(server, history, ReleasedCalls, migrations_of_0_2_0(), NO_COMPACTION))
+
+
+def on_upgraded(server, history):
+    return play(server, history, ReleasedCalls, migrations_of_0_2_0(), migrations_after_0_2_0())
+
+
+def on_new(server, history, bug=""):
+    return play(server, history, TypedCalls, migrations(), bug)
+
+
+def compare(server, history):
+    """Return the traces of 0.2.0, after checking that the others are equal."""
+    reference = on_released(server, history)
+    upgraded, new = list(on_upgraded(server, history)), list(on_new(server, history))
+
+    found = [f"with 0.2.0's calls, {fault}" for fault in faults(history, reference, upgraded)]
+    found += [f"with the typed calls, {fault}" for fault in faults(history, reference, new)]
+    for episode, first, second in zip(history, upgraded, new, strict=True):
+        # On a route that is not protected, only the typed calls store the new header.
+        if not found and episode.route not in ("own version", "unprotected effect"):
+            found += [f"between the calls, {episode}: {each}" for each in differences(first, second)]
+    if found:
+        pytest.fail("\n".join([f"{len(found)} differences", *found[:20]]), pytrace=False)
+    return reference
+
+
+def exercised(history, traces):
+    """Yield the features that were in use when a handler ran, the disturbances and the outcomes."""
+    for episode, trace in zip(history, traces, strict=True):
+        writes = [each for each in trace["writes"] if each["kind"] == "handler"]
+        yield from (each["outcome"] for each in writes)
+        has_run = any("step" in each for each in writes)
+
+        for feature, variants in VARIANTS.items():
+            is_used = any(variant.items() <= vars(episode).items() for variant in variants)
+            if is_used and (has_run or episode.disturbance != "none"):
+                yield feature
+        if has_run:
+            yield from (f"{episode.lease} lease", f"{episode.read} read")
+        if trace.get("disturbance") == "made":
+            yield DISTURBANCES[episode.disturbance].feature
+            yield "during a write" if has_run and episode.moment in DURING_WRITE else "before a write"
+
+
+REQUIRED = {*VARIANTS, "people", "people in bulk", "DDL", "fences", "before a write", "during a write"}
+REQUIRED |= {"row lease", "subtree lease", "optimistic lease", "direct read", "general read", "If-Match read"}
+REQUIRED |= {"permitted", "stale_version", "stale_fence", "approval_required"}
+
+
+@pytest.fixture
+def server():
+    with closing(start_server()) as server:
+        yield server
 
 
 @pytest.mark.parametrize(
-    "history",
+    ("seed", "plain_writes", "rounds"),
     [
-        interleaved,
-        *(pytest.param(seeded(n), id=f"seed-{n}", marks=[pytest.mark.long] * (n != 6)) for n in range(2, 20)),
+        (1, 45, 1),
+        *(pytest.param(seed, 90, 3, marks=pytest.mark.matrix) for seed in range(FIRST_SEED, LAST_SEED + 1)),
     ],
 )
-def test_verdicts_and_rows_are_equal(released, current, history):
-    expected = trace_of(released, history)
-    assert trace_of(current, history) == expected
-    assert {outcome for outcome, *_ in expected} >= {OK, STALE}
+def test_a_seeded_history_is_the_same(server, seed, plain_writes, rounds):
+    history = seeded(seed, plain_writes, rounds)
+    assert REQUIRED - set(exercised(history, compare(server, history))) == set()
+
+
+@pytest.mark.matrix
+def test_every_use_of_a_feature_is_the_same(server):
+    compare(server, every_variant())
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("writer = of_writer", "writer IS NOT NULL"),
-        ("ARRAY[subject, item.family]", "ARRAY[subject]"),
-        ("restored_unix_ms IS NOT DISTINCT FROM known_restore", "true"),
-        ("item.resource = subject", "true"),
-        ("cardinality(written) = 1", "true"),
-    ],
-)
-def test_an_injected_bug_makes_them_differ(released, current, old, new):
-    with psycopg.connect(current, autocommit=True) as owner:
-        source = value(owner, "SELECT pg_get_functiondef('ringfence.may_have_missed'::regproc)")
-        assert source.count(old) == 1
+@pytest.mark.parametrize("read", ["direct", "general", "If-Match"])
+def test_every_disturbance_of_the_common_write_is_the_same(server, read):
+    compare(server, every_moment(read))
 
-        owner.execute(source.replace(old, new))
-        try:
-            assert trace_of(current, interleaved) != trace_of(released, interleaved)
-        finally:
-            owner.execute(source)
+
+@pytest.mark.matrix
+def test_this_release_orders_a_difference(server):
+    """Each is in the changelog. Unlike the reference of the other tests, this one compacts."""
+    cases = {
+        Episode(disturbance="own saves"): ("stale_version", "permitted"),
+        Episode(handler="rename a column"): ("permitted", "action_not_permitted"),
+        Episode(handler="commit twice", route="undecided", sequel="next save"): (
+            "permitted",
+            "action_not_permitted",
+        ),
+    }
+    sides = [
+        list(play(server, [*cases], ReleasedCalls, migrations_of_0_2_0())),
+        list(on_new(server, [*cases])),
+    ]
+    outcomes = [[trace["writes"][-1]["outcome"] for trace in side] for side in sides]
+    assert list(zip(*outcomes, strict=True)) == list(cases.values())
+
+
+def altered_records(assignment):
+    return f"""CREATE FUNCTION alter_record() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN {assignment}; RETURN NEW; END $$;
+        CREATE TRIGGER bug BEFORE INSERT ON ringfence.changes
+            FOR EACH ROW EXECUTE FUNCTION public.alter_record()"""
+
+
+BUGS = {
+    "no early check": replaced("checkpoint", "RETURN"),
+    "no unseen change": replaced("has_unseen_change", "RETURN false"),
+    "no check of other tables": replaced("check_tables", "RETURN"),
+    "no check of shared scopes": replaced("check_shared", "RETURN NULL"),
+    "no rules on rows": replaced("check_rules", "RETURN NULL"),
+    "no approval": replaced("lack_of_approval", "RETURN NULL"),
+    "no summary": replaced("check_summary", "RETURN NULL"),
+    "no lease for other rows": replaced("lack_of_cover", "RETURN NULL"),
+    "no new layout": replaced("is_new_layout", "RETURN false"),
+    "no deferred triggers": replaced("run_deferred", "RETURN"),
+    "no failover": replaced("notice_failover", "RETURN"),
+    "no revocation": replaced("learn", "RETURN"),
+    "no lock": replaced("lock_marks", "RETURN"),
+    "a record has no writer": altered_records("NEW.writer := NULL"),
+    "a sale is an edit": altered_records("NEW.is_independent := NULL"),
+    "a record has no columns": altered_records("NEW.changed := NULL"),
+    "a sum is too large": altered_records(
+        "NEW.weight := NEW.weight + (NEW.newest_merged_id IS NOT NULL)::int"
+    ),
+}
+
+
+@pytest.mark.long
+def test_an_injected_bug_makes_a_difference(server):
+    history = seeded(1, 60, 3) + [each for each in every_moment("direct") if each.moment == "after the read"]
+    history += every_variant()
+    reference = on_released(server, history)
+
+    def is_found(bug):
+        with closing(on_new(server, history, bug)) as traces:
+            return any(faults(history, reference, traces))
+
+    assert not is_found("")
+    assert [name for name, bug in BUGS.items() if not is_found(bug)] == []
