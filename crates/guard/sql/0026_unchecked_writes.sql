@@ -2803,8 +2803,11 @@ BEGIN
     RETURN ringfence.server_instance();
 END $$;
 
-CREATE FUNCTION ringfence.observe_grant(claims jsonb) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.observe_grant(claims jsonb, only_new_incarnation boolean DEFAULT false) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    IF only_new_incarnation AND EXISTS (SELECT FROM ringfence.lives WHERE cluster = claims->>'iss' AND incarnation = claims->>'inc') THEN
+        RETURN;
+    END IF;
     PERFORM ringfence.observe(ringfence.expand_grant(claims));
 END $$;
 

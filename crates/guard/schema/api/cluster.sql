@@ -16,8 +16,13 @@ BEGIN
 END $$;
 
 -- Records the grant of a read, also in its compact form, so that older holders are rejected from now on.
-CREATE FUNCTION ringfence.observe_grant(claims jsonb) RETURNS void LANGUAGE plpgsql AS $$
+--
+-- The first grant of a cluster's incarnation locks every scope. With `only_new_incarnation`, a guard commits that ahead of the grant's write.
+CREATE FUNCTION ringfence.observe_grant(claims jsonb, only_new_incarnation boolean DEFAULT false) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    IF only_new_incarnation AND EXISTS (SELECT FROM ringfence.lives WHERE cluster = claims->>'iss' AND incarnation = claims->>'inc') THEN
+        RETURN;
+    END IF;
     PERFORM ringfence.observe(ringfence.expand_grant(claims));
 END $$;
 
