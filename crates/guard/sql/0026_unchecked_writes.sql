@@ -3499,6 +3499,10 @@ CREATE FUNCTION ringfence.is_claimable(message ringfence.outbox, of_claimant tex
         ELSE coalesce(substring(message.key FROM ' ([0-9]+)$')::bigint, 0) <= now_unix_ms END
 $$;
 
+CREATE FUNCTION ringfence.leave_write() RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.leave()
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT folded ~ ('(password([12]|again|confirm|confirmation|digest|repeat|salt)?|passwd|passphrase|secret|token(digest)?|'
             '(access|api|private|secret|session)key|(apikey|passwd|password|pwd?|secret|token)hash)$')

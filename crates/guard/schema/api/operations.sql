@@ -231,3 +231,8 @@ BEGIN
     WHERE cluster = '' AND tenant = '' AND principal = '' AND key = (SELECT txid_current() || ' ' || hold_commit.resource);
     RETURN FOUND;
 END $$;
+
+-- Makes the rest of the transaction a person's, after a write has finished. It is for tests that run several requests in one transaction.
+CREATE FUNCTION ringfence.leave_write() RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.leave()
+$$;
