@@ -3,7 +3,7 @@ use crate::{
     admission::{Admission, Effect, Verdict},
     clock::{Clock, SystemClock},
     effects::{
-        outbox::{OutboxMessage, RECEIPTS},
+        outbox::{OutboxMessage, RECEIPTS, UNSIGNED_RECEIPTS},
         receipt::{Receipt, Stage},
     },
     error::GuardError,
@@ -39,7 +39,9 @@ pub struct Guard {
     keeping: RetentionConfig,
     /// Shared by all clones, so that the background task evicts no response that one of them would replay.
     longest_retention_ms: Arc<AtomicU64>,
-    receipts: Option<Arc<Signer25519>>,
+    pub(crate) has_receipts: bool,
+    /// Without one, the receipts are unsigned.
+    signer: Option<Arc<Signer25519>>,
     /// A random ID, under which this guard claims outbox messages.
     pub(crate) claimant: u64,
     /// The tasks of [`Guard::connect`], which stop when the last clone is dropped.
@@ -47,6 +49,8 @@ pub struct Guard {
     _tasks: Option<Arc<tokio::task::JoinSet<()>>>,
     #[cfg(feature = "cluster-no-provider")]
     pub(crate) lookups: Option<Arc<crate::cluster::lookup::Lookups>>,
+    #[cfg(feature = "cluster-no-provider")]
+    pub(crate) activity: Arc<crate::cluster::activity::Activity>,
 }
 
 /// Retention limits for stored responses.
@@ -96,12 +100,15 @@ impl Guard {
             expiry: Expiry::default(),
             keeping: RetentionConfig::default(),
             longest_retention_ms: Arc::new(RetentionConfig::default().retention_ms.into()),
-            receipts: None,
+            has_receipts: false,
+            signer: None,
             claimant: RandomState::new().hash_one(std::process::id()),
             #[cfg(feature = "cluster-no-provider")]
             _tasks: None,
             #[cfg(feature = "cluster-no-provider")]
             lookups: None,
+            #[cfg(feature = "cluster-no-provider")]
+            activity: Arc::default(),
         }
     }
 
@@ -126,9 +133,12 @@ impl Guard {
     /// of the [`outbox`](crate::effects::outbox).
     /// Convert each with [`receipt_for_cluster`](crate::receipt_for_cluster), send it with `Client::add_receipt`, then
     /// call [`Guard::sent`].
+    ///
+    /// If the database has protected tables, a signature costs each write a further round trip, because it covers the
+    /// changed resources.
     #[must_use]
     pub fn with_receipts(mut self, signer: Signer25519) -> Self {
-        self.receipts = Some(Arc::new(signer));
+        (self.has_receipts, self.signer) = (true, Some(Arc::new(signer)));
         self
     }
 
@@ -152,10 +162,18 @@ impl Guard {
 
     /// Verifies a grant's signature, cluster and tenant, fetching the keys if the signing key is unknown.
     ///
+    /// A connected guard that has been idle first checks whether its database has lost revocations, as in a failover. So
+    /// call this before you take the write's connection.
+    ///
     /// # Errors
     /// Returns [`Reason::Unauthenticated`](crate::Reason::Unauthenticated) if verification fails.
     pub async fn authenticate(&self, token: &str) -> Result<VerifiedGrant, Refusal> {
-        self.verifier.verify(token).await
+        let grant = self.verifier.verify(token).await;
+        #[cfg(feature = "cluster-no-provider")]
+        if grant.is_ok() {
+            self.activity.wait_for_store_check().await;
+        }
+        grant
     }
 
     /// Verifies a grant synchronously, using only cached keys.
@@ -401,22 +419,50 @@ impl Guard {
         if let Some(message) = self.receipt_message(receipt)? {
             transaction.post(self.realm(), &message).await?;
         }
-        transaction.commit().await?;
-        #[cfg(feature = "tracing")]
-        receipt.emit_event();
-        Ok(())
+        self.commit_stored(transaction, receipt).await
     }
 
-    /// Signs the receipt and wraps it in an outbox message, if receipts are enabled.
+    /// Like [`Self::commit`], for a transaction that already has the receipt.
+    #[cfg_attr(not(feature = "tracing"), expect(unused_variables))]
+    pub(crate) async fn commit_stored<S: Transaction>(
+        &self,
+        transaction: S,
+        receipt: &Receipt<'_>,
+    ) -> Result<(), GuardError<S::Error>> {
+        let committed = transaction.commit().await;
+        self.note_activity();
+        #[cfg(feature = "tracing")]
+        if committed.is_ok() {
+            receipt.emit_event();
+        }
+        committed
+    }
+
+    /// Wakes the background tasks. Even a commit that has failed may have stored a receipt.
+    #[cfg_attr(not(feature = "cluster-no-provider"), expect(clippy::unused_self))]
+    pub(crate) fn note_activity(&self) {
+        #[cfg(feature = "cluster-no-provider")]
+        self.activity.note();
+    }
+
+    pub(crate) const fn signs_receipts(&self) -> bool {
+        self.signer.is_some()
+    }
+
+    /// Wraps the receipt in an outbox message, if receipts are enabled.
     pub(crate) fn receipt_message(&self, receipt: &Receipt<'_>) -> Result<Option<OutboxMessage>, Problem> {
-        let Some(signer) = &self.receipts else {
+        if !self.has_receipts {
             return Ok(None);
+        }
+        let (topic, body) = match &self.signer {
+            Some(signer) => (RECEIPTS, receipt.sign(signer).map_err(|error| error.to_string())),
+            None => (UNSIGNED_RECEIPTS, receipt.to_unsigned().map_err(|error| error.to_string())),
         };
-        let unsigned =
-            |error| Problem::new(ErrorCode::Internal, format!("failed to sign the receipt: {error}"));
-        let body = receipt.sign(signer).map_err(unsigned)?;
+        let body = body.map_err(|error| {
+            Problem::new(ErrorCode::Internal, format!("failed to encode the receipt: {error}"))
+        })?;
         let key = hex::encode(&Sha256::digest(&body)[..16]);
-        Ok(Some(OutboxMessage { key, topic: RECEIPTS.to_owned(), body, sender: None }))
+        Ok(Some(OutboxMessage { key, topic: topic.to_owned(), body, sender: None }))
     }
 
     pub(crate) fn now_unix_ms(&self) -> u64 {

@@ -246,7 +246,6 @@ pub use idempotency::response::{Done, Outcome, WriteResponse};
 pub use idempotency::{Holder, Record, RecordId, StoredResponse};
 pub use precondition::etag::Version;
 pub use precondition::{Expected, Freshness, MissingVersion, Preconditions, Versions};
-pub use protection::FinalVersion;
 pub use refusal::{MissingPrecondition, Reason, Refusal, StaleCause, Unauthenticated};
 pub use ringfence_protocol as protocol;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]

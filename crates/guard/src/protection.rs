@@ -2,17 +2,17 @@
 use crate::{
     Attempt, Version, WriteResponse, effects::receipt::Written, idempotency::response::VERSION_HEADER,
 };
-use ringfence_protocol::{CHANGED_HEADER, ErrorCode, Problem};
+use ringfence_protocol::{CHANGED_HEADER, ErrorCode, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
 
-/// The part of a protected write that the store has taken over.
+/// The part of a write that the store has taken over.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Protection {
+    /// Identifies the write in later calls to PostgreSQL. Other stores have none.
+    pub(crate) handle: Option<String>,
     /// Whether it will check the changed rows.
     pub(crate) is_tracked: bool,
     /// Whether it has compared the resource's version.
     pub(crate) is_compared: bool,
-    /// Whether it will summarize the write if that needs approval.
-    pub(crate) has_summary: bool,
     pub(crate) version: Option<Version>,
     /// The response's `Ringfence-Read-Position`.
     pub(crate) position: Option<String>,
@@ -32,21 +32,6 @@ pub(crate) struct Positions {
 impl Protection {
     /// Fails if the service relies on a check that the store does not make.
     pub(crate) fn require(&self, attempt: &Attempt) -> Result<(), Problem> {
-        #[cfg(any(feature = "postgres", feature = "sqlx"))]
-        if attempt.positions.is_some() && self.is_tracked && self.position.is_none() {
-            return Err(Problem::new(
-                ErrorCode::Internal,
-                "the `ringfence` schema is too old for read positions; migrate it",
-            ));
-        }
-
-        if attempt.has_summary && !self.has_summary {
-            return Err(Problem::new(
-                ErrorCode::Internal,
-                "the `ringfence` schema is too old for summaries; migrate it",
-            ));
-        }
-
         // A create route has no version to compare.
         if !attempt.is_protected || self.is_compared || (self.is_tracked && attempt.expected.is_none()) {
             return Ok(());
@@ -59,18 +44,10 @@ impl Protection {
     }
 }
 
-/// The version that a write to protected tables returns.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct FinalVersion {
-    pub(crate) version: Option<Version>,
-    /// Whether the write gave its own resource that version.
-    pub(crate) is_own_change: bool,
-}
-
 /// The result of checking the rows that a write has changed.
 #[derive(Debug, Default)]
 pub struct CheckedRows {
-    pub(crate) version: FinalVersion,
+    pub(crate) version: Option<Version>,
     /// The resource that the write has created, if the version is that one's.
     pub(crate) created: Option<String>,
     pub(crate) written: Option<Written>,
@@ -78,23 +55,45 @@ pub struct CheckedRows {
     pub(crate) changed: Option<String>,
 }
 
-/// Gives a response the list of its write's changes, in place of one from a nested write.
-pub(crate) fn with_changed(mut response: WriteResponse, changed: Option<String>) -> WriteResponse {
-    response.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CHANGED_HEADER));
-    match changed {
-        Some(changed) => response.with_header(CHANGED_HEADER, changed),
-        None => response,
+/// Removes the headers that the check of a write's rows determines, and adds those that are known before it.
+pub(crate) fn prepare_for_check(
+    mut response: WriteResponse,
+    attempt: &Attempt,
+    position: Option<&str>,
+) -> WriteResponse {
+    remove_headers(&mut response, &[CHANGED_HEADER]);
+    if !attempt.is_protected {
+        return response;
+    }
+
+    remove_headers(&mut response, &["etag", VERSION_HEADER]);
+    if let Some(position) = position {
+        response = response.with_header(READ_POSITION_HEADER, position);
+    }
+    response
+        .with_header("cache-control", "no-transform")
+        .with_header(RESOURCE_HEADER, attempt.command.request().resource.as_str())
+}
+
+impl CheckedRows {
+    /// Completes a response from [`prepare_for_check`], as `ringfence.finish_write` does with the stored one.
+    pub(crate) fn add_to(&self, mut response: WriteResponse) -> WriteResponse {
+        if let Some(changed) = &self.changed {
+            response = response.with_header(CHANGED_HEADER, changed);
+        }
+        if let Some(created) = &self.created {
+            remove_headers(&mut response, &[RESOURCE_HEADER]);
+            response = response.with_header(RESOURCE_HEADER, created);
+        }
+        if let Some(version) = self.version {
+            response = response
+                .with_header("etag", version.etag())
+                .with_header(VERSION_HEADER, version.get().to_string());
+        }
+        response
     }
 }
 
-impl FinalVersion {
-    pub(crate) fn apply_to(self, mut response: WriteResponse) -> WriteResponse {
-        let is_version =
-            |name: &str| ["etag", VERSION_HEADER].iter().any(|own| name.eq_ignore_ascii_case(own));
-        response.headers.retain(|(name, _)| !is_version(name));
-        match self.version {
-            Some(version) => response.at(version),
-            None => response,
-        }
-    }
+fn remove_headers(response: &mut WriteResponse, names: &[&str]) {
+    response.headers.retain(|(name, _)| !names.iter().any(|removed| name.eq_ignore_ascii_case(removed)));
 }

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Returns a new key for signatures that nobody outside this process verifies.
-pub(crate) fn throwaway_signer() -> Signer25519 {
+fn throwaway_signer() -> Signer25519 {
     let random = RandomState::new();
     Signer25519::from_seed(&std::array::from_fn(|index| random.hash_one(index).to_le_bytes()[0]))
 }

@@ -1,10 +1,9 @@
 //! An admitted write and its commit or rollback.
 use crate::{
-    admission::Effect,
     effects::{
         external::stable_key,
         outbox::{OutboxMessage, Sender},
-        receipt::{Receipt, Stage, Written},
+        receipt::{Receipt, Stage},
     },
     error::GuardError,
     fence::Permit,
@@ -16,14 +15,14 @@ use crate::{
         response::{Done, Outcome, WriteResponse},
     },
     precondition::{etag::Version, newest_of},
-    protection::{CheckedRows, FinalVersion, with_changed},
+    protection::prepare_for_check,
     refusal::Reason,
-    store::Transaction,
+    store::{
+        Transaction,
+        calls::{FailedWrite, FailureCause, FinishedWrite, WriteError},
+    },
 };
-use ringfence_protocol::{
-    ErrorCode, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER, api::MAX_CHANGED_FIELDS,
-    problem::Applied,
-};
+use ringfence_protocol::{ErrorCode, OperationState, Problem, api::MAX_CHANGED_FIELDS, problem::Applied};
 use std::ops::{Deref, DerefMut};
 
 /// An admitted write, bound to the transaction in which it was checked. Dereferences to the store's
@@ -43,10 +42,6 @@ pub struct Write<S> {
     changed_fields: Vec<String>,
     /// The version before the write, for preview responses.
     seen: Option<Version>,
-    final_version: Option<FinalVersion>,
-    written: Option<Written>,
-    /// Whether the handler is known to have sent no write in this transaction.
-    pub(crate) wrote_nothing: bool,
 }
 
 impl<S: Transaction> Deref for Write<S> {
@@ -73,34 +68,13 @@ impl<S: Transaction> Write<S> {
     ) -> Self {
         let (guard, attempt) = (guard.clone(), attempt.clone());
         let (messages, changed_fields, seen) = (Vec::new(), Vec::new(), permit.protection.version);
-        Self {
-            transaction,
-            guard,
-            attempt,
-            permit,
-            record,
-            messages,
-            changed_fields,
-            seen,
-            final_version: None,
-            written: None,
-            wrote_nothing: false,
-        }
+        Self { transaction, guard, attempt, permit, record, messages, changed_fields, seen }
     }
 
     /// Returns the underlying transaction.
     #[cfg(feature = "postgres")]
     pub(crate) const fn transaction(&self) -> &S {
         &self.transaction
-    }
-
-    #[cfg(all(
-        feature = "axum",
-        feature = "cluster-no-provider",
-        any(feature = "postgres", feature = "sqlx")
-    ))]
-    pub(crate) const fn transaction_mut(&mut self) -> &mut S {
-        &mut self.transaction
     }
 
     /// Returns the permit that authorizes the write.
@@ -151,52 +125,16 @@ impl<S: Transaction> Write<S> {
         mut self,
         outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, GuardError<S::Error>> {
-        let outcome = match outcome {
-            Ok(mut response) if self.attempt.is_protected && response.status < 400 => {
-                if let Some(position) = self.permit.protection.position.take() {
-                    response = response.with_header(READ_POSITION_HEADER, position);
-                }
-                let checked = self.transaction.check_created_rows(&self.record.id).await;
-                let code = checked.as_ref().err().map(GuardError::code);
-                let has_changed = matches!(code, Some(ErrorCode::StaleVersion | ErrorCode::Busy));
-                // An approved write also conflicts with a change from between its summary and its admission.
-                let is_summarized = self.attempt.has_summary && self.attempt.approval.is_some();
-                if has_changed && self.wrote_nothing && !(self.attempt.preview || is_summarized) {
-                    return self.leave_unknown().await;
-                }
-                checked.map(|CheckedRows { version, created, written, changed }| {
-                    self.written = written;
-                    let resource = created.unwrap_or_else(|| self.record.request.resource.to_string());
-                    self.final_version
-                        .insert(version)
-                        .apply_to(with_changed(response, changed))
-                        .with_header(RESOURCE_HEADER, resource)
-                })
-            }
-            // A route that keeps its own version can also change protected tables.
-            Ok(response)
-                if self.permit.protection.is_tracked && response.status < 400 && !self.attempt.preview =>
-            {
-                self.transaction.check_created_rows(&self.record.id).await.map(|checked| {
-                    self.written = checked.written;
-                    with_changed(response, checked.changed)
-                })
-            }
-            other => other,
-        };
-        if self.attempt.preview {
-            let refused = match outcome {
-                Ok(_) => None,
-                Err(error) => Some(self.roll_back(error).await?),
-            };
-            // Dropping the transaction rolls it back.
-            drop(self.transaction);
-            return preview::build_result(&self.attempt, self.seen, refused);
-        }
         match outcome {
+            // Only the check of its rows can still reject a preview.
+            Ok(response)
+                if self.attempt.preview && (response.status >= 400 || !self.attempt.is_protected) =>
+            {
+                self.end_preview(None)
+            }
             Ok(response) if response.status >= 400 => self.decline(response).await,
             Ok(response) => self.commit_outcome(OperationState::Succeeded, response).await,
-            Err(GuardError::Final(mut problem)) => {
+            Err(GuardError::Final(mut problem)) if !self.attempt.preview => {
                 problem.resource.get_or_insert_with(|| self.record.request.resource.to_string());
                 self.transaction.undo().await?;
                 self.messages.clear();
@@ -207,39 +145,41 @@ impl<S: Transaction> Write<S> {
         }
     }
 
-    /// Rolls back the write. For a stale-version error, adds the fields reported as changed since that
-    /// version.
-    async fn roll_back(
-        &mut self,
-        mut error: GuardError<S::Error>,
-    ) -> Result<GuardError<S::Error>, GuardError<S::Error>> {
-        self.transaction.undo().await?;
-        if let GuardError::Refused(refusal) = &mut error
-            && let Reason::StaleVersion { expected: expected @ None, .. } = &mut refusal.reason
-            && self.attempt.is_protected
-        {
-            *expected = self.attempt.expected().and_then(crate::Expected::sent);
-        }
-        if let GuardError::Refused(refusal) = &mut error
-            && let Reason::StaleVersion { expected: Some(expected), changed_fields, .. } = &mut refusal.reason
-            && let Some(seen) = newest_of(expected)
-        {
-            let Record { id, request, .. } = &self.record;
-            *changed_fields = self.transaction.changed_since(&id.realm, &request.resource, seen).await?;
-        }
-        Ok(error)
+    fn end_preview(self, refused: Option<GuardError<S::Error>>) -> Result<Done, GuardError<S::Error>> {
+        // Dropping the transaction rolls it back.
+        drop(self.transaction);
+        preview::build_result(&self.attempt, self.seen, refused)
     }
 
     async fn commit_outcome(
         mut self,
         state: OperationState,
-        response: WriteResponse,
+        mut response: WriteResponse,
     ) -> Result<Done, GuardError<S::Error>> {
-        let now_unix_ms = self.guard.now_unix_ms();
-        self.record.ended(state, &response, self.guard.retention().max_answer_bytes, now_unix_ms);
-        if self.final_version.is_some_and(|version| !version.is_own_change) {
-            self.record.made = None;
+        // A route that keeps its own version can also change protected tables.
+        let protection = &self.permit.protection;
+        let checks_rows = state == OperationState::Succeeded && protection.is_tracked;
+        if checks_rows {
+            response = prepare_for_check(response, &self.attempt, protection.position.as_deref());
         }
+        self.end_record(state, &response);
+
+        let done = Done { outcome: Outcome::Created, state, response };
+        if self.permit.protection.handle.is_some() {
+            return self.finish_in_database(done, checks_rows).await;
+        }
+
+        let receipt = completion(&self.guard, &self.attempt, &self.record, &self.changed_fields, &done);
+        self.messages.extend(self.guard.receipt_message(&receipt)?);
+        self.transaction.conclude(&self.record, &self.messages).await?;
+        self.guard.note_activity();
+        #[cfg(feature = "tracing")]
+        receipt.emit_event();
+        Ok(done)
+    }
+
+    fn end_record(&mut self, state: OperationState, response: &WriteResponse) {
+        self.record.ended(state, response, self.guard.retention().max_answer_bytes, self.guard.now_unix_ms());
         crate::idempotency::route::store(&mut self.record, &self.attempt);
         #[cfg(feature = "tracing")]
         if self.record.made.is_some_and(|made| made.get() <= self.permit.version_floor) {
@@ -250,25 +190,69 @@ impl<S: Transaction> Write<S> {
                 );
             });
         }
-        if self.record.made.is_some() {
+
+        // The store gives a protected write its version.
+        if self.record.made.is_some() || self.attempt.is_protected {
             let changed = self.changed_fields.iter().take(MAX_CHANGED_FIELDS);
             self.record.changed_fields = changed.cloned().collect();
         }
-        let done = Done { outcome: Outcome::Created, state, response };
-        let receipt = Receipt::of(&self.attempt, Stage::Completed, now_unix_ms).with_result(&done);
-        let mut receipt = receipt.with_changes(&self.changed_fields, self.record.reference.as_deref());
-        receipt.written = self.written.as_ref();
-        self.messages.extend(self.guard.receipt_message(&receipt)?);
-        self.transaction.conclude(&self.record, &self.messages).await?;
-        #[cfg(feature = "tracing")]
-        receipt.emit_event();
+    }
+
+    /// Ends a write in one statement, which checks its rows, and adds the results to its record and its receipt.
+    async fn finish_in_database(
+        mut self,
+        mut done: Done,
+        checks_rows: bool,
+    ) -> Result<Done, GuardError<S::Error>> {
+        // A signature must cover those results, so such a receipt follows in a statement of its own.
+        let signs_later = checks_rows && self.guard.signs_receipts();
+        let may_commit = !(signs_later || self.attempt.preview);
+        let receipt = completion(&self.guard, &self.attempt, &self.record, &self.changed_fields, &done);
+        let receipt = if may_commit { self.guard.receipt_message(&receipt)? } else { None };
+
+        let write = FinishedWrite {
+            handle: self.permit.protection.handle.as_deref().unwrap_or_default(),
+            record: &self.record,
+            messages: &self.messages,
+            receipt: receipt.as_ref(),
+            may_commit,
+        };
+        let checked = match self.transaction.finish_write(&write).await {
+            Ok(_) if self.attempt.preview => return self.end_preview(None),
+            Ok(checked) => checked,
+            Err(error) => return self.fail_check(error).await,
+        };
+
+        done.response = checked.add_to(done.response);
+        let mut receipt = completion(&self.guard, &self.attempt, &self.record, &self.changed_fields, &done);
+        receipt.written = checked.written.as_ref();
+        if signs_later {
+            self.guard.commit(self.transaction, &receipt).await?;
+        } else {
+            self.guard.commit_stored(self.transaction, &receipt).await?;
+        }
         Ok(done)
+    }
+
+    async fn fail_check(self, failure: WriteError<S::Error>) -> Result<Done, GuardError<S::Error>> {
+        let WriteError { error, wrote_nothing } = failure;
+        if matches!(error, GuardError::Uncertain(_)) {
+            self.guard.note_activity();
+            return Err(error);
+        }
+
+        // An approved write also conflicts with a change from between its summary and its admission.
+        let is_summarized = self.attempt.has_summary && self.attempt.approval.is_some();
+        if wrote_nothing && self.attempt.is_watched && !is_summarized {
+            return self.leave_unknown().await;
+        }
+        self.abort(error).await
     }
 
     /// Blocks the key of a write whose resource has changed outside its transaction. If the handler made that change, a
     /// rejection would let the caller make it again.
-    async fn leave_unknown(mut self) -> Result<Done, GuardError<S::Error>> {
-        let resource = &self.record.request.resource;
+    async fn leave_unknown(self) -> Result<Done, GuardError<S::Error>> {
+        let resource = self.record.request.resource.clone();
         let detail = format!(
             "{resource} changed while its handler wrote nothing in the guard's transaction, so the handler may have used a \
              second connection; check the resource, record the outcome with `Guard::resolve`, and make the handler write \
@@ -277,48 +261,109 @@ impl<S: Transaction> Write<S> {
         #[cfg(feature = "tracing")]
         tracing::warn!("{detail}");
 
-        self.transaction.undo().await?;
-        self.transaction.record_unknown(&self.guard.admission(&self.attempt, Effect::Inside)?).await?;
-        let receipt = Receipt::of(&self.attempt, Stage::Accepted, self.guard.now_unix_ms());
-        let receipt =
-            receipt.refused(ErrorCode::OutcomeUnknown).with_transition(None, OperationState::Unknown);
-        self.guard.commit(self.transaction, &receipt).await?;
+        let cause = FailureCause { is_unexplained: true, ..FailureCause::default() };
+        self.roll_back(cause, Stage::Accepted, |receipt| {
+            receipt.refused(ErrorCode::OutcomeUnknown).with_transition(None, OperationState::Unknown)
+        })
+        .await?;
 
         let mut problem = Problem::new(ErrorCode::OutcomeUnknown, detail);
         (problem.state, problem.applied) = (Some(OperationState::Unknown), Some(Applied::Unknown));
-        Err(GuardError::from(problem).about(resource))
+        Err(GuardError::from(problem).about(&resource))
     }
 
-    async fn decline(mut self, response: WriteResponse) -> Result<Done, GuardError<S::Error>> {
-        self.transaction.undo().await?;
-        self.transaction.free(&self.record).await?;
-        let done = Done { outcome: Outcome::Created, state: OperationState::Failed, response };
-        let mut receipt = Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms());
-        receipt.status = Some(done.response.status);
-        self.guard.commit(self.transaction, &receipt).await?;
-        Ok(done)
+    async fn decline(self, response: WriteResponse) -> Result<Done, GuardError<S::Error>> {
+        let status = Some(response.status);
+        self.roll_back(FailureCause::default(), Stage::Rejected, |mut receipt| {
+            receipt.status = status;
+            receipt
+        })
+        .await?;
+        Ok(Done { outcome: Outcome::Created, state: OperationState::Failed, response })
     }
 
-    async fn abort(mut self, error: GuardError<S::Error>) -> Result<Done, GuardError<S::Error>> {
-        let error = self.roll_back(error).await?.about(&self.record.request.resource);
-        self.transaction.free(&self.record).await?;
-        if let GuardError::Service(problem) = &error
-            && let Some(columns) = problem.members.as_ref().and_then(|it| it.value().get("columns").cloned())
-        {
-            let admission = self.guard.admission(&self.attempt, Effect::Inside)?;
-            self.transaction.note_failed_approval(&admission, columns).await?;
-        }
-        let receipt = Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms());
-        let receipt = match &error {
-            GuardError::Refused(refusal) => receipt.refused_with(&refusal.clone().into()),
-            GuardError::Service(problem) | GuardError::Final(problem) => receipt.refused_with(problem),
-            GuardError::Busy | GuardError::Store(_) | GuardError::Uncertain(_) => {
-                receipt.refused(error.code())
+    /// Rolls back the write. For a stale-version error, adds the fields reported as changed since that version.
+    async fn abort(self, error: GuardError<S::Error>) -> Result<Done, GuardError<S::Error>> {
+        let mut error = error.about(&self.record.request.resource);
+        let (mut cause, code) = (FailureCause::default(), error.code());
+        let problem = match &mut error {
+            GuardError::Refused(refusal) => {
+                if let Reason::StaleVersion { expected, .. } = &mut refusal.reason {
+                    if expected.is_none() && self.attempt.is_protected {
+                        *expected = self.attempt.expected().and_then(crate::Expected::sent);
+                    }
+                    cause.seen_version = expected.as_deref().and_then(newest_of);
+                }
+                Some(Problem::from(refusal.clone()))
             }
+            GuardError::Service(problem) | GuardError::Final(problem) => {
+                cause.columns = problem.members.as_ref().and_then(|it| it.value().get("columns").cloned());
+                Some(Problem::clone(problem))
+            }
+            GuardError::Busy | GuardError::Store(_) | GuardError::Uncertain(_) => None,
         };
-        self.guard.commit(self.transaction, &receipt).await?;
-        Err(error)
+
+        let has_seen_version = cause.seen_version.is_some();
+        let preview = self.attempt.preview.then(|| (self.attempt.clone(), self.seen));
+        let changed = self
+            .roll_back(cause, Stage::Rejected, move |receipt| match problem {
+                Some(problem) => receipt.refused_with(&problem),
+                None => receipt.refused(code),
+            })
+            .await?;
+        if let GuardError::Refused(refusal) = &mut error
+            && let Reason::StaleVersion { changed_fields, .. } = &mut refusal.reason
+            && has_seen_version
+        {
+            *changed_fields = changed;
+        }
+
+        match preview {
+            Some((attempt, seen)) => preview::build_result(&attempt, seen, Some(error)),
+            None => Err(error),
+        }
     }
+
+    /// Undoes the handler's statements, and commits the high-water marks and a receipt unless this is a preview. Returns
+    /// the fields that have changed since the version in `cause`.
+    async fn roll_back(
+        mut self,
+        cause: FailureCause,
+        stage: Stage,
+        describe: impl FnOnce(Receipt<'_>) -> Receipt<'_>,
+    ) -> Result<Vec<String>, GuardError<S::Error>> {
+        let (now_unix_ms, may_commit) = (self.guard.now_unix_ms(), !self.attempt.preview);
+        let receipt = describe(Receipt::of(&self.attempt, stage, now_unix_ms));
+        let message = if may_commit { self.guard.receipt_message(&receipt)? } else { None };
+
+        let write = FailedWrite {
+            handle: self.permit.protection.handle.as_deref(),
+            record: &self.record,
+            grant: &self.attempt.grant,
+            cause,
+            receipt: message.as_ref(),
+            may_commit,
+            now_unix_ms,
+        };
+        let changed_fields = self.transaction.fail_write(&write).await?;
+        if may_commit {
+            self.guard.commit_stored(self.transaction, &receipt).await?;
+        }
+        Ok(changed_fields)
+    }
+}
+
+/// Returns the receipt of a write that has a definite outcome.
+fn completion<'a>(
+    guard: &Guard,
+    attempt: &'a Attempt,
+    record: &'a Record,
+    changed_fields: &'a [String],
+    done: &'a Done,
+) -> Receipt<'a> {
+    Receipt::of(attempt, Stage::Completed, guard.now_unix_ms())
+        .with_result(done)
+        .with_changes(changed_fields, record.reference.as_deref())
 }
 
 #[cfg(all(feature = "axum", feature = "cluster-no-provider", feature = "sqlx"))]

@@ -1,6 +1,7 @@
-//! The background tasks that use the store: recording the fences stream, delivering receipts and evicting responses.
-use super::{BoxError, Client, ConnectError, SharedStore, StoreTask, TaskResult, store::Work};
-use crate::{Guard, receipt_for_cluster};
+//! The background tasks that use the store: recording the fences stream, watching for a failover, delivering
+//! receipts and evicting responses.
+use super::{BoxError, Client, ConnectError, SharedStore, StoreTask, TaskResult, receipts, store::Work};
+use crate::{Guard, store::calls::EndedMessages, telemetry::receipts::MAX_COUNT};
 use ringfence_client::EventBatch;
 use ringfence_protocol::api::TargetEvent;
 use std::{
@@ -14,6 +15,9 @@ use tokio::{
 };
 
 const RECEIPT_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which requests wait for a new snapshot. The cluster may be down, and a guard works without it.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A connection to a database that has failed over can stay open without ever responding.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,12 +33,23 @@ type Ready = oneshot::Sender<Result<(), ConnectError>>;
 #[error("the store did not respond within {STORE_TIMEOUT:?}")]
 struct StoreTimeout;
 
-/// The result of the last poll of the store.
+/// The result of the last check of the store.
 #[derive(Debug, PartialEq, Eq)]
 enum StoreState {
     Unknown,
     Failed,
-    Instance(Option<String>),
+    Instance(String),
+}
+
+/// The state of the outbox after a delivery.
+#[derive(Debug, PartialEq, Eq)]
+enum Backlog {
+    /// There was no receipt.
+    Empty,
+    /// The receipts were delivered, or another process has claimed them.
+    InProgress,
+    /// The batch had no room for all receipts.
+    Waiting,
 }
 
 pub(super) struct Connection<S> {
@@ -43,11 +58,18 @@ pub(super) struct Connection<S> {
     store: Arc<S>,
     /// A store that works again may be a replica that lacks the latest events.
     store_recovered: Notify,
+    snapshot_stored: Notify,
 }
 
 impl<S: SharedStore> Connection<S> {
     pub(super) fn new(guard: Guard, client: Client, store: Arc<S>) -> Self {
-        Self { guard, client: watch::Sender::new(client), store, store_recovered: Notify::new() }
+        Self {
+            guard,
+            client: watch::Sender::new(client),
+            store,
+            store_recovered: Notify::new(),
+            snapshot_stored: Notify::new(),
+        }
     }
 
     fn client(&self) -> Client {
@@ -118,30 +140,90 @@ impl<S: SharedStore> Connection<S> {
                 return Err(ConnectError::Store(error));
             }
             self.guard.unstored.update(&batch.events, true);
+            if !batch.events.is_empty() {
+                self.guard.note_activity();
+            }
             if ends_snapshot {
                 is_snapshot = false;
+                self.snapshot_stored.notify_waiters();
                 ready.take().map(|ready| ready.send(Ok(())));
             }
         }
     }
 
+    /// Starts a new snapshot whenever the store may have lost events. A pool reconnects silently, so a failover between two
+    /// checks causes no error.
+    pub(super) async fn watch_store(self: Arc<Self>) {
+        let activity = &self.guard.activity;
+        let mut previous = StoreState::Unknown;
+        loop {
+            let instance = Arc::new(OnceLock::new());
+            let current = match (self.run(Work::ReadInstance(Arc::clone(&instance))).await, instance.get()) {
+                (Ok(_), Some(instance)) => StoreState::Instance(instance.clone()),
+                // Nothing can take the place of an in-process store.
+                (Ok(_), None) => return,
+                (Err(error), _) => {
+                    tracing::warn!(%error, "failed to check the store; retrying");
+                    StoreState::Failed
+                }
+            };
+
+            if current != StoreState::Failed && previous != StoreState::Unknown && previous != current {
+                tracing::info!("the store may have lost events; reading a new snapshot");
+                activity.may_lack_events.send_replace(true);
+                let stored = self.snapshot_stored.notified();
+                self.store_recovered.notify_one();
+                drop(timeout(SNAPSHOT_WAIT, stored).await);
+            }
+            activity.may_lack_events.send_replace(false);
+            previous = current;
+
+            if previous == StoreState::Failed {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            sleep(CHECK_INTERVAL).await;
+            tokio::select! {
+                biased;
+                () = activity.store_check.notified() => {}
+                () = std::future::ready(()) => {
+                    activity.may_lack_events.send_replace(true);
+                    activity.store_check.notified().await;
+                }
+            }
+        }
+    }
+
     pub(super) async fn evict_responses(self: Arc<Self>) {
+        let activity = &self.guard.activity;
         loop {
             sleep(EVICTION_INTERVAL).await;
             let task = StoreTask { guard: self.guard.clone(), work: Work::Retire };
             let result = timeout(EVICTION_TIMEOUT, self.store.run(task)).await;
-            if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                tracing::warn!(%error, "failed to evict stored responses; retrying");
+
+            // A write in a larger transaction may have committed its receipt after the last delivery.
+            activity.delivery.notify_one();
+            match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(_) => activity.eviction.notified().await,
+                Err(error) => tracing::warn!(%error, "failed to evict stored responses; retrying"),
             }
         }
     }
 
     pub(super) async fn deliver_receipts(self: Arc<Self>) {
-        let mut store = StoreState::Unknown;
+        let mut was_empty = false;
         loop {
-            match self.deliver_batch(&mut store).await {
-                Ok(0) => sleep(RECEIPT_INTERVAL).await,
-                Ok(_) => {}
+            match self.deliver_batch().await {
+                Ok(Backlog::Waiting) => was_empty = false,
+                // A write that is part of a larger transaction wakes this task before its commit, so it looks twice.
+                Ok(Backlog::Empty) if was_empty => {
+                    self.guard.activity.delivery.notified().await;
+                    was_empty = false;
+                }
+                Ok(backlog) => {
+                    was_empty = backlog == Backlog::Empty;
+                    sleep(RECEIPT_INTERVAL).await;
+                }
                 Err(error) => {
                     tracing::warn!(%error, "failed to deliver receipts; retrying");
                     sleep(RETRY_DELAY).await;
@@ -151,24 +233,22 @@ impl<S: SharedStore> Connection<S> {
     }
 
     /// Delivers at least once: a receipt stays in the outbox until the cluster has accepted it.
-    async fn deliver_batch(&self, store: &mut StoreState) -> Result<usize, BoxError> {
-        let instance = Arc::new(OnceLock::new());
-        let pending = self.run(Work::ReadReceipts(Arc::clone(&instance))).await;
-        let pending = pending.inspect_err(|_| *store = StoreState::Failed)?;
-
-        // A pool reconnects silently, so a failover between two polls causes no error.
-        let previous = std::mem::replace(store, StoreState::Instance(instance.get().cloned()));
-        if previous != StoreState::Unknown && previous != *store {
-            tracing::info!("the store may have lost events; reading a new snapshot");
-            self.store_recovered.notify_one();
+    async fn deliver_batch(&self) -> Result<Backlog, BoxError> {
+        let count = Arc::new(OnceLock::new());
+        let claimed = self.run(Work::ClaimReceipts(Arc::clone(&count))).await?;
+        let pending = count.get().map_or(0, |count| *count as usize);
+        if claimed.is_empty() {
+            return Ok(if pending == 0 { Backlog::Empty } else { Backlog::InProgress });
         }
 
-        for message in &pending {
-            if let Some(receipt) = receipt_for_cluster(&message.letter.body) {
-                self.client().add_receipt(&receipt).await?;
-            }
-            self.run(Work::Acknowledge(message.number)).await?;
+        let mut ended = EndedMessages::default();
+        let sent = receipts::send(&self.client(), &claimed, &mut ended).await;
+        if !(ended.delivered.is_empty() && ended.invalid.is_empty()) {
+            self.run(Work::EndReceipts(ended)).await?;
         }
-        Ok(pending.len())
+        sent?;
+
+        let has_more = pending > claimed.len() || pending == MAX_COUNT as usize;
+        Ok(if has_more { Backlog::Waiting } else { Backlog::InProgress })
     }
 }

@@ -1,9 +1,9 @@
 //! The store's side of a lookup.
 use super::store::{SharedStore, StoreTask, TaskResult, Work};
 use crate::{
-    Guard, GuardError, Record, Transaction, VerifiedGrant, Version,
-    idempotency::route,
+    Guard, GuardError, Record, Transaction, VerifiedGrant, Version, WriteResponse,
     idempotency::{RecordId, StoredResponse},
+    store::calls::{BegunRead, LookupRequest, ReadRequest},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ringfence_protocol::{
@@ -98,13 +98,21 @@ impl Guard {
 
     /// Returns `None` if the store has failed.
     async fn read_version(&self, resource: ResourceId) -> Option<Option<Version>> {
-        let version = Arc::new(OnceLock::new());
-        let task = StoreTask { guard: self.clone(), work: Work::ReadVersion(resource, Arc::clone(&version)) };
+        let begun =
+            self.begin_read(ReadRequest { resource: Some(resource), ..ReadRequest::default() }).await?;
+        Some(begun.version.and_then(Version::new))
+    }
+
+    /// Reads what must precede a read's handler from the store of the lookups. Returns `None` if the store has failed, or if
+    /// no protected table has the resource.
+    pub(crate) async fn begin_read(&self, read: ReadRequest) -> Option<BegunRead> {
+        let begun = Arc::new(OnceLock::new());
+        let task = StoreTask { guard: self.clone(), work: Work::BeginRead(read, Arc::clone(&begun)) };
         let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
         if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            tracing::warn!(%error, "failed to read a version, so the response has no ETag");
+            tracing::warn!(%error, "failed to take the version or the position of a read");
         }
-        version.get().copied()
+        begun.get().cloned()
     }
 
     /// Raises the high-water marks for a grant in the store of the lookups.
@@ -116,30 +124,6 @@ impl Guard {
         if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::warn!(%error, "failed to record the fence of a failed write");
         }
-    }
-
-    /// Takes a read position from the store of the lookups. That of a `direct` read names its resource and version.
-    #[doc(hidden)]
-    pub async fn read_position(&self, direct: Option<ResourceId>) -> Option<String> {
-        let position = Arc::new(OnceLock::new());
-        let task = StoreTask { guard: self.clone(), work: Work::ReadPosition(direct, Arc::clone(&position)) };
-        let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
-        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            tracing::warn!(%error, "failed to take a read position");
-        }
-        position.get()?.clone()
-    }
-
-    /// Reads `ringfence.resource_tables` from the store of the lookups. Returns `None` if the store has failed.
-    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-    pub(crate) async fn resource_tables(&self, resource: Option<ResourceId>) -> Option<serde_json::Value> {
-        let tables = Arc::new(OnceLock::new());
-        let task = StoreTask { guard: self.clone(), work: Work::ReadTables(resource, Arc::clone(&tables)) };
-        let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
-        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            tracing::warn!(%error, "failed to list the tables of a resource");
-        }
-        tables.get()?.clone()
     }
 
     /// Lists the templates of the protected tables in the store of the lookups. Returns `None` if the store has failed.
@@ -190,6 +174,40 @@ impl PendingLookup {
         guard: &Guard,
         mut transaction: S,
     ) -> Result<(), GuardError<S::Error>> {
+        let keys = self.lookup.keys.iter().filter(|key| IdempotencyKey::from_text(key).is_ok());
+        let request = LookupRequest {
+            grant: &self.grant,
+            keys: keys.cloned().collect(),
+            responses: self.lookup.responses,
+            account: self.account.as_deref(),
+            retention_ms: guard.retention().retention_ms,
+            now_unix_ms: guard.now_unix_ms(),
+        };
+        let mut result = match transaction.look_up(&request).await? {
+            Some(result) => result,
+            None => self.search(guard, &mut transaction, request.keys).await?,
+        };
+
+        // The store also has headers for the guard's own use.
+        for headers in result.records.values_mut().filter_map(|record| record.headers.as_mut()) {
+            let stored = WriteResponse { headers: std::mem::take(headers), ..WriteResponse::new(200) };
+            *headers = stored.to_stored().headers;
+        }
+
+        // Another server or a copy may have taken the database's place since the last read.
+        guard.set_database_id(transaction.database_id().await?);
+        transaction.commit().await?;
+        self.result.get_or_init(|| result);
+        Ok(())
+    }
+
+    /// Answers the lookup in a store that has no function for that.
+    async fn search<S: Transaction>(
+        &self,
+        guard: &Guard,
+        transaction: &mut S,
+        keys: Vec<String>,
+    ) -> Result<LookupResult, GuardError<S::Error>> {
         // Raising the marks waits for an earlier holder's open write, and rejects its later ones. Optimistic holders do not
         // exclude each other, so that takes an exclusive scope.
         let claims = self.grant.claims();
@@ -200,30 +218,17 @@ impl PendingLookup {
             ..LookupResult::default()
         };
 
-        for key in self.lookup.keys.iter().filter(|key| IdempotencyKey::from_text(key).is_ok()) {
+        for key in keys {
             let id = RecordId {
                 realm: guard.realm().clone(),
                 principal: claims.principal.clone(),
                 key: key.as_str().into(),
             };
             if let Some(record) = transaction.record(&id).await? {
-                let mut described = self.describe(guard, &record);
-                // Another account still gets the state, because its worker would otherwise repeat the write.
-                if let Some(caller) = &self.account
-                    && described.body.is_some()
-                    && transaction.account_of(&id).await?.is_some_and(|owner| owner != *caller)
-                {
-                    (described.headers, described.body) = (None, None);
-                }
-                result.records.insert(key.clone(), described);
+                result.records.insert(key, self.describe(guard, &record));
             }
         }
-
-        // Another server or a copy may have taken the database's place since the last read.
-        guard.set_database_id(transaction.database_id().await?);
-        transaction.commit().await?;
-        self.result.get_or_init(|| result);
-        Ok(())
+        Ok(result)
     }
 
     fn describe(&self, guard: &Guard, record: &Record) -> LookupRecord {
@@ -235,17 +240,13 @@ impl PendingLookup {
         let is_retained = record
             .ended_unix_ms
             .is_some_and(|at| now_unix_ms < at.saturating_add(guard.retention().retention_ms));
-        let shown = stored
-            .filter(|_| self.lookup.responses && is_covered && is_retained)
-            .map(crate::WriteResponse::to_stored);
+        let shown = stored.filter(|_| self.lookup.responses && is_covered && is_retained);
 
         LookupRecord {
             state: record.state_at(now_unix_ms),
             status: stored.map(|response| response.status),
-            body: shown.as_ref().map(|response| BASE64_STANDARD.encode(&response.body)),
-            headers: shown.map(|response| {
-                response.headers.into_iter().filter(|(name, _)| !route::is_private(name)).collect()
-            }),
+            body: shown.map(|response| BASE64_STANDARD.encode(&response.body)),
+            headers: shown.map(|response| response.headers.clone()),
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The connection between a guard and its cluster: keys, the fences stream and receipts. See [`Guard::connect`].
+pub(crate) mod activity;
 mod connection;
 mod environment;
 pub(crate) mod lookup;
+mod receipts;
 mod starting;
 mod store;
 
@@ -72,7 +74,8 @@ impl Guard {
     ///
     /// Until the last clone of the guard is dropped, background tasks refresh the keys, apply revocations and withdrawn
     /// approvals to `store`, evict old responses, and deliver the receipts that [`Guard::with_receipts`] enables. They log
-    /// failures and retry. The guard also answers [lookups](Guard::with_lookups) from `store`.
+    /// failures and retry. The guard also answers [lookups](Guard::with_lookups) from `store`. While
+    /// there are no requests and no events, it sends no query.
     ///
     /// Returns once the cluster's current leases are in the store, or after 10 s if the cluster has no quorum.
     ///
@@ -107,6 +110,7 @@ impl Guard {
         tasks.spawn(Arc::clone(&connection).follow(build, ready));
         tasks.spawn(Arc::clone(&connection).report_other_clusters());
         tasks.spawn(Arc::clone(&connection).evict_responses());
+        tasks.spawn(Arc::clone(&connection).watch_store());
         tasks.spawn(connection.deliver_receipts());
         tasks.spawn(refresh(keys));
         match timeout(SNAPSHOT_TIMEOUT, snapshot).await {

@@ -1,6 +1,6 @@
 //! A guard that connects in the background, so that its service can serve people while the cluster is down.
 use super::{Client, SharedStore};
-use crate::{Guard, testing::throwaway_signer};
+use crate::Guard;
 use ringfence_protocol::Tenant;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::{
@@ -46,10 +46,9 @@ impl Guard {
         let ((sender, progress), mut task) = (watch::channel(Progress::FirstAttempt), JoinSet::new());
         let starting_tenant = tenant.clone();
         task.spawn(async move {
-            let guard = loop {
+            let mut guard = loop {
                 match Self::connect_with(build.clone(), starting_tenant.clone(), store.clone()).await {
-                    // The cluster authenticates a receipt by the token that delivers it.
-                    Ok(guard) => break guard.with_receipts(throwaway_signer()),
+                    Ok(guard) => break guard,
                     Err(error) => {
                         tracing::warn!(%error, cause = ?error.source(), "agents cannot write yet; retrying");
                     }
@@ -57,6 +56,8 @@ impl Guard {
                 sender.send_replace(Progress::Retrying);
                 sleep(RETRY_DELAY).await;
             };
+            // The cluster authenticates a receipt by the token that delivers it, so it needs no signature.
+            guard.has_receipts = true;
             sender.send_replace(Progress::Connected(guard));
         });
         StartingGuard { progress, tenant, _task: Arc::new(task) }

@@ -1,15 +1,17 @@
 //! Access to the service's store from the background tasks.
 use super::lookup::PendingLookup;
 use crate::{
-    Guard, Transaction, UndecidedCluster, Version,
+    Guard, Transaction, UndecidedCluster,
     effects::outbox::{PendingMessage, RECEIPTS},
+    store::calls::{BegunRead, EndedMessages, MessageRequest, ReadRequest},
     telemetry::receipts,
 };
-use ringfence_protocol::{ResourceId, api::TargetEvent};
+use ringfence_protocol::api::TargetEvent;
 use std::error::Error;
 use std::sync::{Arc, OnceLock};
 
-const RECEIPT_BATCH: u32 = 100;
+/// Half of a node's default limit on a body, because a batch can exceed this by one receipt.
+const RECEIPT_BATCH_BYTES: u64 = 128 * 1024;
 
 /// The result of a [`StoreTask`].
 pub type TaskResult = Result<Vec<PendingMessage>, Box<dyn Error + Send + Sync>>;
@@ -33,20 +35,18 @@ pub(super) enum Work {
     /// The last events of the stream's initial snapshot.
     FinishSnapshot(Vec<TargetEvent>),
     ReportClusters,
-    /// Also reads [`Transaction::instance`].
-    ReadReceipts(Arc<OnceLock<String>>),
-    Acknowledge(u64),
+    ReadInstance(Arc<OnceLock<String>>),
+    /// Also counts the undelivered receipts.
+    ClaimReceipts(Arc<OnceLock<u32>>),
+    EndReceipts(EndedMessages),
     Retire,
     LookUp(Arc<PendingLookup>),
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
     Observe(crate::VerifiedGrant),
     ReadId,
-    ReadPosition(Option<ResourceId>, Arc<OnceLock<Option<String>>>),
-    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-    ReadTables(Option<ResourceId>, Arc<OnceLock<Option<serde_json::Value>>>),
+    BeginRead(ReadRequest, Arc<OnceLock<BegunRead>>),
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
     ReadTemplates(Arc<OnceLock<Option<serde_json::Value>>>),
-    ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
 }
 
 impl StoreTask {
@@ -79,13 +79,8 @@ impl StoreTask {
                 transaction.commit().await?;
                 self.guard.set_database_id(id);
             }
-            Work::ReadPosition(direct, position) => {
-                position.set(transaction.read_position(direct.as_ref()).await?).ok();
-                transaction.commit().await?;
-            }
-            #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-            Work::ReadTables(resource, tables) => {
-                tables.set(transaction.resource_tables(resource.as_ref()).await?).ok();
+            Work::BeginRead(read, begun) => {
+                begun.set(transaction.begin_read(read).await?).ok();
                 transaction.commit().await?;
             }
             #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
@@ -93,20 +88,30 @@ impl StoreTask {
                 templates.set(transaction.protected_resources().await?).ok();
                 transaction.commit().await?;
             }
-            Work::ReadVersion(resource, version) => {
-                version.set(transaction.version_of(resource).await?).ok();
+            Work::ReadInstance(instance) => {
+                if let Some(found) = transaction.instance().await? {
+                    instance.set(found).ok();
+                }
                 transaction.commit().await?;
             }
-            Work::ReadReceipts(instance) => {
-                instance.set(transaction.instance().await?).ok();
-
-                // The batch would omit the receipts that another process has claimed.
+            Work::ClaimReceipts(count) => {
                 let realm = self.guard.realm();
-                let count = transaction.count_waiting(realm, RECEIPTS, receipts::MAX_COUNT).await?;
-                receipts::set_undelivered(&realm.tenant, count);
-                return Ok(self.guard.outbox(transaction, RECEIPTS, RECEIPT_BATCH).await?);
+                let request = MessageRequest {
+                    max_bytes: Some(RECEIPT_BATCH_BYTES),
+                    in_order: false,
+                    ..self.guard.message_request(RECEIPTS, receipts::MAX_COUNT)
+                };
+                let claimed = transaction.claim_messages(realm, &request).await?;
+                transaction.commit().await?;
+
+                receipts::set_undelivered(&realm.tenant, claimed.pending);
+                count.set(claimed.pending).ok();
+                return Ok(claimed.messages);
             }
-            Work::Acknowledge(number) => self.guard.sent(transaction, &[*number]).await?,
+            Work::EndReceipts(ended) => {
+                transaction.end_messages(&self.guard.claimant(), ended).await?;
+                transaction.commit().await?;
+            }
             Work::Retire => {
                 let evicted = self.guard.with_longest_retention().retire(transaction).await?;
                 tracing::debug!(evicted, "evicted the responses that are past retention");
@@ -159,6 +164,13 @@ impl SharedStore for Arc<tokio::sync::Mutex<tokio_postgres::Client>> {
 #[cfg(feature = "sqlx")]
 impl SharedStore for sqlx::PgPool {
     async fn run(&self, task: StoreTask) -> TaskResult {
+        let is_one_statement = matches!(
+            task.work,
+            Work::BeginRead(..) | Work::ReadInstance(_) | Work::ClaimReceipts(_) | Work::EndReceipts(_)
+        );
+        if is_one_statement {
+            return task.run(crate::postgres::sqlx::Autocommit(self.acquire().await?)).await;
+        }
         task.run(self.begin().await?).await
     }
 }
@@ -167,8 +179,12 @@ impl SharedStore for sqlx::PgPool {
 mod tests {
     use super::*;
     use crate::{
-        Attempt, Command, MemoryStore, WriteResponse, clock::ManualClock, effects::outbox::OutboxMessage,
-        guard::RetentionConfig, store::poll_once, testing::TestGrants,
+        Attempt, Command, MemoryStore, WriteResponse,
+        clock::ManualClock,
+        effects::outbox::{OutboxMessage, UNSIGNED_RECEIPTS},
+        guard::RetentionConfig,
+        store::poll_once,
+        testing::TestGrants,
     };
     use metrics_exporter_prometheus::PrometheusBuilder;
     use ringfence_protocol::idempotency::IdempotencyKey;
@@ -205,7 +221,7 @@ mod tests {
         let (guard, mut store) = (TestGrants::default().guard(), MemoryStore::<()>::default());
 
         let mut transaction = store.begin();
-        for (key, topic) in [("a", RECEIPTS), ("b", RECEIPTS), ("c", "mail")] {
+        for (key, topic) in [("a", RECEIPTS), ("b", UNSIGNED_RECEIPTS), ("c", "mail")] {
             let message =
                 OutboxMessage { key: key.into(), topic: topic.into(), body: String::new(), sender: None };
             poll_once(transaction.post(guard.realm(), &message)).unwrap();
@@ -214,14 +230,14 @@ mod tests {
 
         let mut run = |work| poll_once(StoreTask { guard: guard.clone(), work }.run(store.begin())).unwrap();
         for count in [2, 1, 0] {
-            let pending = run(Work::ReadReceipts(Arc::default()));
+            let pending = run(Work::ClaimReceipts(Arc::default()));
             let metrics = recorder.handle().render();
             assert!(
                 metrics.contains(&format!("undelivered_receipts{{tenant=\"default\"}} {count}\n")),
                 "{metrics}"
             );
             if let Some(first) = pending.first() {
-                run(Work::Acknowledge(first.number));
+                run(Work::EndReceipts(EndedMessages { delivered: vec![first.number], invalid: Vec::new() }));
             }
         }
     }

@@ -3,7 +3,12 @@
 //! A committed message is delivered at least once, always with the same key, so that the receiver can
 //! deduplicate it. Rolling back the write discards its messages.
 use super::receipt::{Receipt, Stage};
-use crate::{error::GuardError, guard::Guard, idempotency::RecordId, store::Transaction};
+use crate::{
+    error::GuardError,
+    guard::Guard,
+    idempotency::RecordId,
+    store::{Transaction, calls::MessageRequest},
+};
 use ringfence_protocol::{ErrorCode, Principal, Problem};
 
 /// An outbox message.
@@ -28,9 +33,11 @@ pub struct Sender {
     pub key: Box<str>,
 }
 
-/// The topic for signed receipts. Convert them for `POST /v1/audit` with
-/// [`receipt_for_cluster`](crate::receipt_for_cluster).
+/// The topic for signed receipts. With it, [`Guard::outbox`] also returns the unsigned ones of other guards. Convert both
+/// for `POST /v1/audit` with [`receipt_for_cluster`](crate::receipt_for_cluster).
 pub const RECEIPTS: &str = "ringfence/receipts";
+/// The topic for receipts that are stored as the body of `POST /v1/audit`.
+pub(crate) const UNSIGNED_RECEIPTS: &str = "ringfence/receipts/2";
 
 /// A pending outbox message and its sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,24 +81,21 @@ impl Guard {
         topic: &str,
         limit: u32,
     ) -> Result<Vec<PendingMessage>, GuardError<S::Error>> {
+        let claimed = transaction.claim_messages(self.realm(), &self.message_request(topic, limit)).await?;
+        transaction.commit().await?;
+        Ok(claimed.messages)
+    }
+
+    pub(crate) fn message_request<'t>(&self, topic: &'t str, max_count: u32) -> MessageRequest<'t> {
         let now_unix_ms = self.now_unix_ms();
         let claim_ms = if topic == RECEIPTS { RECEIPT_CLAIM_MS } else { MESSAGE_CLAIM_MS };
-        let claim = MessageClaim {
-            claimant: format!("{:016x}", self.claimant),
-            now_unix_ms,
-            until_unix_ms: now_unix_ms.saturating_add(claim_ms),
-        };
+        let until_unix_ms = now_unix_ms.saturating_add(claim_ms);
+        let claim = MessageClaim { claimant: self.claimant(), now_unix_ms, until_unix_ms };
+        MessageRequest { topic, claim, max_count, max_bytes: None, in_order: true }
+    }
 
-        let mut claimed = Vec::new();
-        for message in transaction.waiting(self.realm(), topic, limit).await? {
-            // A later message must not overtake one that another process is delivering.
-            if !transaction.claim_message(message.number, &claim).await? {
-                break;
-            }
-            claimed.push(message);
-        }
-        transaction.commit().await?;
-        Ok(claimed)
+    pub(crate) fn claimant(&self) -> String {
+        format!("{:016x}", self.claimant)
     }
 
     /// Removes delivered messages from the outbox. Unacknowledged messages are delivered again.

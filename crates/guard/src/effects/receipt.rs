@@ -1,8 +1,7 @@
 //! Receipts: audit records stored in the same transaction as each decision.
 //!
 //! A receipt records the principal, request, lease and outcome. It holds only hashes of the command and
-//! idempotency key, and no credentials. The target's signature distinguishes it from records made by a
-//! gateway.
+//! idempotency key, and no credentials. The cluster authenticates it by the token that delivers it.
 use crate::idempotency::{Record, attempt::Attempt, key, response::Done};
 use ringfence_protocol::{
     Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, Problem, Reason,
@@ -223,6 +222,16 @@ impl<'a> Receipt<'a> {
     pub fn sign(&self, signer: &Signer25519) -> Result<String, JwsError> {
         signer.sign(RECEIPT_TYPE, self)
     }
+
+    /// Returns the body for `POST /v1/audit`, without its empty members.
+    pub(crate) fn to_unsigned(&self) -> Result<String, serde_json::Error> {
+        let claims = ReceiptClaims::deserialize(serde_json::to_value(self)?)?;
+        let mut body = serde_json::to_value(AuditReceipt::from(claims))?;
+        if let Some(members) = body.as_object_mut() {
+            members.retain(|_, value| !value.is_null());
+        }
+        serde_json::to_string(&body)
+    }
 }
 
 fn hash_of(key: &str) -> String {
@@ -258,45 +267,50 @@ struct ReceiptClaims {
     conflicts: Vec<ResourceChanges>,
 }
 
-/// Converts a signed receipt to the format of `POST /v1/audit`. Returns `None` if `signed` is not a receipt.
+/// Converts a receipt from the outbox to the format of `POST /v1/audit`. Returns `None` if `body` is not a receipt.
 ///
 /// A receipt has only the hash of its idempotency key, which takes the key's place. The audit journal indexes the
 /// receipt by key, resource, run and operation, and links it to an operation by fingerprint.
 #[must_use]
-pub fn for_cluster(signed: &str) -> Option<AuditReceipt> {
-    let said: ReceiptClaims = unverified(signed)?;
-    let text = |text: Option<String>| text.map(|text| Reason::shortened(&text));
-    Some(AuditReceipt {
-        stage: said.stage,
-        resource: said.resource,
-        action: Some(said.action),
-        method: text(said.method),
-        route: text(said.route),
-        run: Some(said.run),
-        lease: Some(said.lease),
-        fence: Some(said.fence),
-        operation: said.approval,
-        request_id: text(said.request_id),
-        idempotency_key: text(said.key_hash),
-        fingerprint: text(Some(said.fingerprint)),
-        from_state: said.from_state,
-        to_state: said.to_state,
-        precondition: text(said.precondition),
-        changed_fields: said
-            .changed_fields
-            .iter()
-            .take(MAX_CHANGED_FIELDS)
-            .map(|field| Reason::shortened(field))
-            .collect(),
-        provider_reference: text(said.provider_reference),
-        resulting_etag: text(said.resulting_etag),
-        status: said.status,
-        error: text(said.error),
-        changes: said.written.changes,
-        change_count: said.written.change_count,
-        change_scopes: said.written.change_scopes,
-        conflicts: said.conflicts,
-        writer: said.written.writer,
-        transaction: said.written.transaction,
-    })
+pub fn for_cluster(body: &str) -> Option<AuditReceipt> {
+    unverified::<ReceiptClaims>(body).map(AuditReceipt::from).or_else(|| serde_json::from_str(body).ok())
+}
+
+impl From<ReceiptClaims> for AuditReceipt {
+    fn from(said: ReceiptClaims) -> Self {
+        let text = |text: Option<String>| text.map(|text| Reason::shortened(&text));
+        Self {
+            stage: said.stage,
+            resource: said.resource,
+            action: Some(said.action),
+            method: text(said.method),
+            route: text(said.route),
+            run: Some(said.run),
+            lease: Some(said.lease),
+            fence: Some(said.fence),
+            operation: said.approval,
+            request_id: text(said.request_id),
+            idempotency_key: text(said.key_hash),
+            fingerprint: text(Some(said.fingerprint)),
+            from_state: said.from_state,
+            to_state: said.to_state,
+            precondition: text(said.precondition),
+            changed_fields: said
+                .changed_fields
+                .iter()
+                .take(MAX_CHANGED_FIELDS)
+                .map(|field| Reason::shortened(field))
+                .collect(),
+            provider_reference: text(said.provider_reference),
+            resulting_etag: text(said.resulting_etag),
+            status: said.status,
+            error: text(said.error),
+            changes: said.written.changes,
+            change_count: said.written.change_count,
+            change_scopes: said.written.change_scopes,
+            conflicts: said.conflicts,
+            writer: said.written.writer,
+            transaction: said.written.transaction,
+        }
+    }
 }

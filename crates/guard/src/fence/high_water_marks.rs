@@ -184,23 +184,6 @@ pub struct FenceState {
     pub end: Option<Fence>,
 }
 
-#[cfg(any(feature = "postgres", feature = "sqlx"))]
-impl FenceState {
-    /// Returns the state of a store that has seen nothing newer than `grant`.
-    pub(crate) fn nothing_newer_than(grant: &GrantClaims) -> Self {
-        let entry = |entry: &GrantScope| ScopeMarks {
-            scope: entry.s.clone(),
-            mode: entry.m,
-            marks: ModeMarks::of(entry.m, grant.fence),
-        };
-        Self {
-            known: KnownIncarnation::of(grant),
-            entries: grant.scopes.iter().map(entry).collect(),
-            end: None,
-        }
-    }
-}
-
 /// The greatest high-water marks that overlap one entry of a grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScopeMarks {

@@ -57,7 +57,7 @@ pub struct Permit {
     scope: Scope,
     mode: Mode,
     pub(crate) needs_approval: bool,
-    /// The highest version that a restore may have lost. PostgreSQL reports it only outside the fast path.
+    /// The highest version that a restore may have lost.
     pub(crate) version_floor: u64,
     pub(crate) protection: crate::protection::Protection,
 }

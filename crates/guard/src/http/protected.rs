@@ -8,7 +8,7 @@ use super::{
     writer::{Agent, Caller},
 };
 use crate::{
-    Guard, cluster::StartingGuard, idempotency::response::VERSION_HEADER, postgres::agent_mark,
+    Guard, Version, cluster::StartingGuard, idempotency::response::VERSION_HEADER, postgres::agent_mark,
     telemetry::requests::count_rejection,
 };
 use axum::extract::MatchedPath;
@@ -158,14 +158,16 @@ impl ProtectLayer {
             Ok(self.discovery(request.into_parts().0).await)
         } else {
             let (head, body) = request.into_parts();
-            let position = self.position_for(&head).await?;
+            let resource = self.resource_of_read(&head);
+            let position = self.position_for(&head, resource.as_ref()).await?;
             let is_read = head.method.is_safe();
             let is_marked = is_read && self.marks_read(&head).await?;
+            let version = self.version_of(resource, position.as_ref()).await;
             let request = Request::from_parts(head, body);
             let handler = Box::pin(async {
                 match (is_read, is_marked) {
-                    (true, true) => agent_mark::marked(self.read(request, inner)).await,
-                    (true, false) => self.read(request, inner).await,
+                    (true, true) => agent_mark::marked(read(request, version, inner)).await,
+                    (true, false) => read(request, version, inner).await,
                     (false, _) => self.write(request, inner).await.unwrap_or_else(|rejection| rejection),
                 }
             });
@@ -216,7 +218,11 @@ impl ProtectLayer {
     }
 
     /// Takes the position of an agent's read before its handler runs. A guarded write gets its own at admission.
-    async fn position_for(&self, head: &Parts) -> Result<Option<ReadPosition>, Response> {
+    async fn position_for(
+        &self,
+        head: &Parts,
+        resource: Option<&ResourceId>,
+    ) -> Result<Option<ReadPosition>, Response> {
         if !self.uses_positions || !wants_position(head) {
             return Ok(None);
         }
@@ -230,15 +236,12 @@ impl ProtectLayer {
             route.filter(|route| route.positions.is_direct && head.uri.query().is_none_or(str::is_empty));
         let shown = match direct {
             Some(route) if route.is_named_by_response() => Shown::NamedByResponse,
-            Some(route) => route
-                .resource_at(head.uri.path())
-                .and_then(|it| it.parse().ok())
-                .map_or(Shown::Part, Shown::Resource),
+            Some(_) => resource.cloned().map_or(Shown::Part, Shown::Resource),
             None => Shown::Part,
         };
 
         // Without a position, a later write would not be checked against this read.
-        let position = ReadPosition::take(self.connected_guard().await?, shown, &head.method).await;
+        let position = ReadPosition::take(self.connected_guard().await?, shown, resource, &head.method).await;
         position.map(Some).ok_or_else(|| {
             reject(ErrorCode::Busy, "the guard has failed to take a read position; retry the request")
         })
@@ -276,31 +279,28 @@ impl ProtectLayer {
         is_write && self.route_of(&method, head).is_none() && !self.is_unguarded(&method, head)
     }
 
-    /// Reads the version before the handler reads the rows, so that the content is never older than its `ETag`.
-    async fn read(&self, request: Request, inner: impl Inner) -> Response {
-        let (head, body) = request.into_parts();
-        if !wants_position(&head) {
-            return call(inner, Request::from_parts(head, body)).await;
+    /// Returns the resource whose version an agent's read gets.
+    fn resource_of_read(&self, head: &Parts) -> Option<ResourceId> {
+        if !head.method.is_safe() || !wants_position(head) {
+            return None;
         }
-
         let route =
-            self.route_of(if head.method == Method::HEAD { &Method::GET } else { &head.method }, &head);
-        let resource = route.and_then(|route| route.resource_at(head.uri.path())?.parse::<ResourceId>().ok());
-        let Some(resource) = resource else { return call(inner, Request::from_parts(head, body)).await };
+            self.route_of(if head.method == Method::HEAD { &Method::GET } else { &head.method }, head)?;
+        route.resource_at(head.uri.path())?.parse().ok()
+    }
 
-        let guard = self.guard.after_first_attempt().await;
-        let version = if let Some(guard) = guard { guard.version_of(resource.clone()).await } else { None };
-        let mut response = call(inner, Request::from_parts(head, body)).await;
-
-        if response.status().is_success()
-            && let Some(version) = version
-        {
-            let etag = HeaderValue::try_from(version.etag()).expect("a quoted number");
-            response.headers_mut().entry(ETAG).or_insert(etag);
-            response.headers_mut().insert(VERSION_HEADER, version.get().into());
-            name_resource(resource.as_str(), &mut response);
-        }
-        response
+    /// Reads the version before the handler reads the rows, so that the content is never older than its `ETag`.
+    async fn version_of(
+        &self,
+        resource: Option<ResourceId>,
+        position: Option<&ReadPosition>,
+    ) -> Option<(ResourceId, Version)> {
+        let resource = resource?;
+        let version = match position {
+            Some(position) => position.version?,
+            None => self.guard.after_first_attempt().await?.version_of(resource.clone()).await?,
+        };
+        Some((resource, version))
     }
 
     async fn write(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
@@ -368,6 +368,19 @@ impl ProtectLayer {
             (_, None) => Err(undeclared_route(head)),
         }
     }
+}
+
+async fn read(request: Request, version: Option<(ResourceId, Version)>, inner: impl Inner) -> Response {
+    let mut response = call(inner, request).await;
+    if response.status().is_success()
+        && let Some((resource, version)) = version
+    {
+        let etag = HeaderValue::try_from(version.etag()).expect("a quoted number");
+        response.headers_mut().entry(ETAG).or_insert(etag);
+        response.headers_mut().insert(VERSION_HEADER, version.get().into());
+        name_resource(resource.as_str(), &mut response);
+    }
+    response
 }
 
 fn undeclared_route(head: &Parts) -> Response {

@@ -1,6 +1,6 @@
 //! The read position in the response to an agent's read.
 use super::read_tables::ResourceTables;
-use crate::{Guard, postgres::statement_log};
+use crate::{Guard, Version, postgres::statement_log, store::calls::ReadRequest};
 use axum_core::response::Response;
 use http::{HeaderValue, Method, StatusCode};
 use ringfence_protocol::{READ_POSITION_HEADER, RESOURCE_HEADER, ResourceId};
@@ -20,30 +20,40 @@ pub(super) struct ReadPosition {
     guard: Guard,
     shown: Shown,
     position: String,
-    /// The header with the version of a `Shown::Resource`.
+    /// The version of the route's resource.
+    pub(super) version: Option<Version>,
+    /// The header for a direct read of that resource, if the store has found its table.
     with_version: Option<String>,
-    /// Those of a `Shown::Resource`. For `Shown::NamedByResponse`, it is empty if no resource has several.
+    /// With `with_version`, those of that resource. Otherwise it is empty only if no resource has several.
     tables: ResourceTables,
     is_get: bool,
 }
 
 impl ReadPosition {
-    pub(super) async fn take(guard: Guard, shown: Shown, method: &Method) -> Option<Self> {
-        // This fails if the resource's table is not protected. The read is still direct.
-        let with_version = match &shown {
-            Shown::Resource(resource) => guard.read_position(Some(resource.clone())).await,
-            Shown::Part | Shown::NamedByResponse => None,
+    /// `resource` is that of the route, also if the read shows only a part of it.
+    pub(super) async fn take(
+        guard: Guard,
+        shown: Shown,
+        resource: Option<&ResourceId>,
+        method: &Method,
+    ) -> Option<Self> {
+        let is_direct = !matches!(shown, Shown::Part);
+        let read = |resource| guard.begin_read(ReadRequest { resource, is_direct, needs_position: true });
+        let begun = match read(resource.cloned()).await {
+            // The resource's table may not be protected. The read is still direct.
+            None if resource.is_some() => read(None).await?,
+            begun => begun?,
         };
-        let position = match with_version.as_ref().and_then(|header| header.rsplit_once('=')) {
-            Some((_, position)) => position.to_owned(),
-            None => guard.read_position(None).await?,
-        };
-        let tables = match &shown {
-            Shown::Resource(resource) => ResourceTables::of(&guard, Some(resource)).await?,
-            Shown::NamedByResponse => ResourceTables::of(&guard, None).await?,
-            Shown::Part => ResourceTables::default(),
-        };
-        Some(Self { guard, shown, position, with_version, tables, is_get: method == Method::GET })
+
+        Some(Self {
+            position: begun.read_position?,
+            version: begun.version.and_then(Version::new),
+            with_version: begun.direct_header,
+            tables: ResourceTables::first_of(begun.families)?,
+            is_get: method == Method::GET,
+            guard,
+            shown,
+        })
     }
 
     /// Runs the read's handler, and adds the position to its response.
@@ -64,14 +74,13 @@ impl ReadPosition {
     }
 
     async fn is_complete(&self, named: Option<ResourceId>, statements: &str) -> bool {
-        match (&self.shown, named) {
-            (Shown::NamedByResponse, Some(resource)) => {
-                let tables = ResourceTables::of(&self.guard, Some(&resource)).await;
-                tables.is_some_and(|tables| tables.are_read_by(statements))
-            }
-            (Shown::NamedByResponse, None) => true,
-            (Shown::Resource(_) | Shown::Part, _) => self.tables.are_read_by(statements),
-        }
+        let resource = match (&self.shown, named) {
+            (Shown::NamedByResponse, Some(resource)) => resource,
+            (Shown::NamedByResponse, None) => return true,
+            (Shown::Resource(resource), _) if self.with_version.is_none() => resource.clone(),
+            (Shown::Resource(_) | Shown::Part, _) => return self.tables.are_read_by(statements),
+        };
+        ResourceTables::of(&self.guard, resource).await.is_some_and(|tables| tables.are_read_by(statements))
     }
 
     async fn add_to(self, response: &mut Response) {

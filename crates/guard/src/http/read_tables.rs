@@ -1,6 +1,6 @@
 //! Compares the statements of a direct read with the tables of its resource. A read that omits a join table would hide a
 //! row that a person has added, and the next write would erase it.
-use crate::Guard;
+use crate::{Guard, store::calls::ReadRequest};
 use ringfence_protocol::ResourceId;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -13,10 +13,16 @@ pub(super) struct ResourceTables {
 }
 
 impl ResourceTables {
-    /// Without a `resource`, returns the tables of any one that has several. Returns `None` if the store has failed.
-    pub(super) async fn of(guard: &Guard, resource: Option<&ResourceId>) -> Option<Self> {
-        let families = guard.resource_tables(resource.cloned()).await?;
-        Some(serde_json::from_value::<Vec<Self>>(families).ok()?.into_iter().next().unwrap_or_default())
+    /// Returns the tables of the first of the `families` of `ringfence.begin_read`.
+    pub(super) fn first_of(families: serde_json::Value) -> Option<Self> {
+        let families: Option<Vec<Self>> = serde_json::from_value(families).ok()?;
+        Some(families.into_iter().flatten().next().unwrap_or_default())
+    }
+
+    /// Returns `None` if the store has failed, or if no protected table has the resource.
+    pub(super) async fn of(guard: &Guard, resource: ResourceId) -> Option<Self> {
+        let read = ReadRequest { resource: Some(resource), is_direct: true, needs_position: false };
+        Self::first_of(guard.begin_read(read).await?.families)
     }
 
     pub(super) fn is_empty(&self) -> bool {

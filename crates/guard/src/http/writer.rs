@@ -3,7 +3,7 @@ use super::{
     GuardedAction, Rejection, Route, declarations::named_input, protected::UnknownCaller, response::internal,
 };
 use crate::{
-    Admitted, Attempt, Command, Guard, GuardError, Write, WriteResponse,
+    Admitted, Attempt, Command, Guard, Write, WriteResponse,
     protection::Positions,
     store::postgres::{session::Session, statement::Statement},
 };
@@ -21,10 +21,9 @@ use std::error::Error;
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The handler's statements are not visible here, so the triggers of protected tables act on this setting. Before each
-/// write they change it, and retain the session's advisory locks until the commit, which can follow the handler's unlock.
+/// write they retain the session's advisory locks until the commit, which can follow the handler's unlock. An agent's write
+/// sets it in the statement of its admission.
 const WATCH: Statement = Statement::command("SET LOCAL ringfence.statements = 'none'");
-const WROTE_NOTHING: &str = "SELECT to_jsonb(current_setting('ringfence.statements') = 'none'
-    AND concat(current_setting('ringfence.subject_state', true), current_setting('ringfence.has_unchecked', true)) = '')";
 /// Fails if an earlier statement has failed. `COMMIT` would then roll back, and report no error.
 const CHECK_TRANSACTION: Statement = Statement::command("SELECT");
 
@@ -238,6 +237,7 @@ impl AgentWrite {
             attempt.command = attempt.command.identified_by(&parts)?;
         }
         (attempt.account, attempt.positions) = (Some(account.clone()), positions);
+        attempt.is_watched = true;
         attempt.has_summary = self.agent.route.has_summary;
         attempt.denied.clone_from(&self.agent.denied);
         Ok(attempt.protected())
@@ -253,8 +253,10 @@ pub(super) enum Open<S: Session> {
 impl<S: Session<Error: Error + 'static>> Open<S> {
     /// The error is the response to a request whose statements must not run.
     pub(super) async fn begin(mut transaction: S, agent: Option<(Guard, Attempt)>) -> Result<Self, Response> {
-        transaction.send(vec![WATCH]).await.map_err(reject)?;
-        let Some((guard, attempt)) = agent else { return Ok(Self::Unchecked(transaction)) };
+        let Some((guard, attempt)) = agent else {
+            transaction.send(vec![WATCH]).await.map_err(reject)?;
+            return Ok(Self::Unchecked(transaction));
+        };
 
         // The guard's futures are large. Unboxed, each caller's stack frame would hold copies of them in a debug build.
         match Box::pin(guard.admit(transaction, &attempt)).await.map_err(reject)? {
@@ -278,12 +280,9 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
                     Ok(transaction.end(vec![CHECK_TRANSACTION]).await.map_or_else(reject, |()| response))
                 }
             },
-            Self::Admitted(mut write) => {
+            Self::Admitted(write) => {
                 let (head, body) = result.unwrap_or_else(failure).into_parts();
-                let outcome = match buffer(&head, body).await {
-                    Ok(response) if response.status < 400 => note_writes(&mut write).await.map(|()| response),
-                    other => other.map_err(Into::into),
-                };
+                let outcome = buffer(&head, body).await.map_err(Into::into);
                 let done = Box::pin(write.finish(outcome)).await;
                 if done.is_ok() {
                     crate::postgres::agent_mark::end();
@@ -304,12 +303,6 @@ fn failure(error: impl IntoResponse) -> Response {
         "an agent's write was rolled back, because its statements returned an error with a status below 400; \
          return a status of 400 or more to reject a write, or `Ok` to commit it",
     ))
-}
-
-async fn note_writes<S: Session>(write: &mut Write<S>) -> Result<(), GuardError<S::Error>> {
-    let results = write.transaction_mut().send(vec![Statement::new(WROTE_NOTHING, [])]).await?;
-    write.wrote_nothing = results == [Some(true.into())];
-    Ok(())
 }
 
 pub(super) async fn buffer(

@@ -26,6 +26,8 @@ pub struct Attempt {
     pub(crate) preview: bool,
     pub(crate) alone: bool,
     pub(crate) is_protected: bool,
+    /// Whether its handler is an application's own, which may use a second connection or the session's advisory locks.
+    pub(crate) is_watched: bool,
     /// Whether it continues the claim of an effect route, whose handler has passed the checks and has committed.
     pub(crate) is_resumed: bool,
     /// Whether the handler runs before an approval, so that the request for it can have a summary.
@@ -74,6 +76,7 @@ impl Attempt {
             #[cfg(any(feature = "postgres", feature = "sqlx"))]
             positions: None,
             is_protected: false,
+            is_watched: false,
             is_resumed: false,
             has_summary: false,
         }

@@ -16,11 +16,6 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    #[cfg(any(feature = "postgres", feature = "sqlx"))]
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.actions.is_empty() && self.covers.is_empty()
-    }
-
     /// Adds the fields that a claim of the write needs to a JSON object.
     pub(crate) fn add_to(&self, object: &mut Value) {
         if !self.actions.is_empty() {

@@ -77,8 +77,7 @@ pub struct Record {
     pub outcome: Outcome,
     /// The current or most recent executor.
     pub holder: Holder,
-    /// The number of claims, or 0 if the record is not yet stored. Only the latest claim can settle the
-    /// operation.
+    /// The number of claims. Only the latest claim can settle the operation.
     pub begun: u32,
     /// The deadline of an external effect, in Unix milliseconds. After it, the outcome is unknown until
     /// settled or resolved.

@@ -10,7 +10,7 @@ const HEADER: &str = "ringfence-route";
 const COMMAND_HEADER: &str = "ringfence-command";
 
 /// Returns whether a stored header is for the guard's own use.
-pub(crate) fn is_private(name: &str) -> bool {
+fn is_private(name: &str) -> bool {
     matches!(name, HEADER | COMMAND_HEADER)
 }
 

@@ -1,5 +1,6 @@
 //! Storage backends. High-water marks and operation records share a store and a transaction with the data
 //! they protect.
+pub(crate) mod calls;
 mod memory;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub mod postgres;
@@ -12,17 +13,21 @@ pub use memory::{MemoryStore, MemoryTransaction};
 
 use crate::{
     admission::{Admission, Verdict},
-    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
+    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, RECEIPTS, UNSIGNED_RECEIPTS},
     error::GuardError,
     fence::high_water_marks::{ModeMarks, Realm},
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
     precondition::etag::Version,
-    protection::{CheckedRows, FinalVersion},
+    protection::CheckedRows,
+};
+use calls::{
+    BegunRead, ClaimedMessages, EndedMessages, FailedWrite, FinishedWrite, LookupRequest, MessageRequest,
+    ReadRequest, WriteError,
 };
 use ringfence_protocol::{
     ErrorCode, Mode, Problem, ResourceId, Scope,
-    api::{FenceEvent, FenceScope, Withdrawal},
+    api::{FenceEvent, FenceScope, LookupResult, Withdrawal},
     claims::GrantClaims,
     id::ClusterId,
 };
@@ -52,59 +57,54 @@ pub trait Transaction: Sized + Send {
         async move { Err(Problem::new(ErrorCode::Internal, detail).into()) }
     }
 
-    /// Counts an approval whose write has differed from its summary in these columns.
+    /// Checks the changed rows of a write for which the admission has returned a handle, and stores its outcome. Only
+    /// [`Self::commit`] or [`Self::fail_write`] may follow, unless `may_commit` is false.
     #[doc(hidden)]
-    fn note_failed_approval(
+    fn finish_write(
         &mut self,
-        _admission: &Admission<'_>,
-        _columns: serde_json::Value,
-    ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
-        async { Ok(()) }
+        _write: &FinishedWrite<'_>,
+    ) -> impl Future<Output = Result<CheckedRows, WriteError<Self::Error>>> + Send {
+        async { Err(unsupported("finish_write").into()) }
     }
 
-    /// Checks the rows that a [protected](crate::Attempt::protected) write has changed. The default fails.
-    fn check_rows(
+    /// Rolls a write back to its admission, releases its key and stores its receipt. Returns the fields that have changed
+    /// since `seen_version`. Only [`Self::commit`] may follow.
+    #[doc(hidden)]
+    fn fail_write(
         &mut self,
-        id: &RecordId,
-    ) -> impl Future<Output = Result<FinalVersion, GuardError<Self::Error>>> + Send {
-        let _ = id;
-        async { Err(Problem::new(ErrorCode::Internal, "this store has no protected tables").into()) }
+        write: &FailedWrite<'_>,
+    ) -> impl Future<Output = Result<Vec<String>, GuardError<Self::Error>>> + Send {
+        async move {
+            let Record { id, request, .. } = write.record;
+            self.undo().await?;
+            let changed_fields = match write.cause.seen_version {
+                Some(version) => self.changed_since(&id.realm, &request.resource, version).await?,
+                None => Vec::new(),
+            };
+
+            self.free(write.record).await?;
+            if let Some(receipt) = write.receipt {
+                self.post(&id.realm, receipt).await?;
+            }
+            Ok(changed_fields)
+        }
     }
 
-    /// Like [`Self::check_rows`], and names the resources that the write has changed.
+    /// Returns all that a read of protected tables needs before it starts. Only [`Self::commit`] may follow.
     #[doc(hidden)]
-    fn check_created_rows(
+    fn begin_read(
         &mut self,
-        id: &RecordId,
-    ) -> impl Future<Output = Result<CheckedRows, GuardError<Self::Error>>> + Send {
-        let checked = self.check_rows(id);
-        async { Ok(CheckedRows { version: checked.await?, ..CheckedRows::default() }) }
+        _read: &ReadRequest,
+    ) -> impl Future<Output = Result<BegunRead, GuardError<Self::Error>>> + Send {
+        async { Ok(BegunRead::default()) }
     }
 
-    /// Returns the version of a resource in a protected table.
+    /// Answers a lookup, or returns `None` to leave that to the guard.
     #[doc(hidden)]
-    fn version_of(
+    fn look_up(
         &mut self,
-        _resource: &ResourceId,
-    ) -> impl Future<Output = Result<Option<Version>, GuardError<Self::Error>>> + Send {
-        async { Ok(None) }
-    }
-
-    /// Returns the position for a read of protected tables that starts now, or the whole header for a `direct` one.
-    #[doc(hidden)]
-    fn read_position(
-        &mut self,
-        _direct: Option<&ResourceId>,
-    ) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
-        async { Ok(None) }
-    }
-
-    /// Returns the result of `ringfence.resource_tables`: the resources with several tables, or only `resource`.
-    #[doc(hidden)]
-    fn resource_tables(
-        &mut self,
-        _resource: Option<&ResourceId>,
-    ) -> impl Future<Output = Result<Option<serde_json::Value>, GuardError<Self::Error>>> + Send {
+        _lookup: &LookupRequest<'_>,
+    ) -> impl Future<Output = Result<Option<LookupResult>, GuardError<Self::Error>>> + Send {
         async { Ok(None) }
     }
 
@@ -116,10 +116,11 @@ pub trait Transaction: Sized + Send {
         async { Ok(None) }
     }
 
-    /// Returns a value that changes when another server or a restored copy takes the store's place.
+    /// Returns a value that changes when another server or a restored copy takes the store's place, if that can happen
+    /// while the process runs.
     #[doc(hidden)]
-    fn instance(&mut self) -> impl Future<Output = Result<String, GuardError<Self::Error>>> + Send {
-        async { Ok(String::new()) }
+    fn instance(&mut self) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
+        async { Ok(None) }
     }
 
     /// Returns an ID that every guard of this database computes alike, if the store has one.
@@ -128,24 +129,6 @@ pub trait Transaction: Sized + Send {
         &mut self,
     ) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
         async { Ok(None) }
-    }
-
-    /// Returns the application's account to which a record belongs.
-    #[doc(hidden)]
-    fn account_of(
-        &mut self,
-        _id: &RecordId,
-    ) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
-        async { Ok(None) }
-    }
-
-    /// Stores that a write to protected tables has an unknown outcome. That blocks its key, but not its resource.
-    #[doc(hidden)]
-    fn record_unknown(
-        &mut self,
-        _admission: &Admission<'_>,
-    ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
-        async { Err(Problem::new(ErrorCode::Internal, "this store has no protected tables").into()) }
     }
 
     /// Rolls back everything written since the admission check.
@@ -213,10 +196,7 @@ pub trait Transaction: Sized + Send {
         now_unix_ms: u64,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
         let _ = (realm, withdrawals, now_unix_ms);
-        async {
-            Err(Problem::new(ErrorCode::Internal, "this store does not implement `Transaction::withdraw`")
-                .into())
-        }
+        async { Err(unsupported("withdraw")) }
     }
 
     /// Rejects the grants before `grant` on `scopes`, or everywhere if there are none, and raises the version floor. The
@@ -228,11 +208,7 @@ pub trait Transaction: Sized + Send {
     ) -> impl Future<Output = Result<Reseeded, GuardError<Self::Error>>> + Send {
         async move {
             if scopes.is_empty() {
-                return Err(Problem::new(
-                    ErrorCode::Internal,
-                    "this store does not implement `Transaction::reseed`",
-                )
-                .into());
+                return Err(unsupported("reseed"));
             }
             let (realm, fence) = (Realm { cluster: grant.iss, tenant: grant.tenant.clone() }, grant.fence);
             let marked =
@@ -263,8 +239,7 @@ pub trait Transaction: Sized + Send {
         decision: ClusterDecision,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
         let _ = (realm, other, decision);
-        let detail = "this store does not implement `Transaction::decide_cluster`";
-        async move { Err(Problem::new(ErrorCode::Internal, detail).into()) }
+        async { Err(unsupported("decide_cluster")) }
     }
 
     /// Returns the high-water marks at exactly this scope.
@@ -295,13 +270,16 @@ pub trait Transaction: Sized + Send {
         limit: u32,
     ) -> impl Future<Output = Result<Vec<Record>, GuardError<Self::Error>>> + Send;
 
-    /// Returns the fields changed after `version`, as declared by the service.
+    /// Returns the fields changed after `version`, as declared by the service. The default fails.
     fn changed_since(
         &mut self,
         realm: &Realm,
         resource: &ResourceId,
         version: Version,
-    ) -> impl Future<Output = Result<Vec<String>, GuardError<Self::Error>>> + Send;
+    ) -> impl Future<Output = Result<Vec<String>, GuardError<Self::Error>>> + Send {
+        let _ = (realm, resource, version);
+        async { Err(unsupported("changed_since")) }
+    }
 
     /// Adds an outbox message, to be sent after this transaction commits.
     fn post(
@@ -318,23 +296,63 @@ pub trait Transaction: Sized + Send {
         limit: u32,
     ) -> impl Future<Output = Result<Vec<PendingMessage>, GuardError<Self::Error>>> + Send;
 
-    /// Counts a topic's pending outbox messages, up to `limit`.
-    #[doc(hidden)]
-    fn count_waiting(
-        &mut self,
-        realm: &Realm,
-        topic: &str,
-        limit: u32,
-    ) -> impl Future<Output = Result<u32, GuardError<Self::Error>>> + Send {
-        async move { Ok(self.waiting(realm, topic, limit).await?.len().try_into().unwrap_or(limit)) }
-    }
-
-    /// Claims an outbox message. Returns false if it is gone, or if another claimant's claim has not expired.
+    /// Claims an outbox message. Returns false if it is gone, or if another claimant's claim has not expired. The default
+    /// fails.
     fn claim_message(
         &mut self,
         number: u64,
         claim: &MessageClaim,
-    ) -> impl Future<Output = Result<bool, GuardError<Self::Error>>> + Send;
+    ) -> impl Future<Output = Result<bool, GuardError<Self::Error>>> + Send {
+        let _ = (number, claim);
+        async { Err(unsupported("claim_message")) }
+    }
+
+    /// Claims a topic's oldest messages. [`RECEIPTS`] also stands for the unsigned ones. Only [`Self::commit`] may follow.
+    #[doc(hidden)]
+    fn claim_messages(
+        &mut self,
+        realm: &Realm,
+        request: &MessageRequest<'_>,
+    ) -> impl Future<Output = Result<ClaimedMessages, GuardError<Self::Error>>> + Send {
+        async move {
+            let mut oldest = self.waiting(realm, request.topic, request.max_count).await?;
+            if request.topic == RECEIPTS {
+                oldest.extend(self.waiting(realm, UNSIGNED_RECEIPTS, request.max_count).await?);
+                oldest.sort_by_key(|message| message.number);
+                oldest.truncate(request.max_count as usize);
+            }
+
+            let pending = oldest.len().try_into().unwrap_or(request.max_count);
+            let (mut messages, mut bytes) = (Vec::new(), 0);
+            for message in oldest {
+                if request.max_bytes.is_some_and(|max_bytes| bytes >= max_bytes) {
+                    break;
+                }
+                if self.claim_message(message.number, &request.claim).await? {
+                    bytes += message.letter.body.len() as u64;
+                    messages.push(message);
+                } else if request.in_order {
+                    break;
+                }
+            }
+            Ok(ClaimedMessages { messages, pending })
+        }
+    }
+
+    /// Removes claimed receipts from their topic. Only [`Self::commit`] may follow.
+    #[doc(hidden)]
+    fn end_messages(
+        &mut self,
+        _claimant: &str,
+        ended: &EndedMessages,
+    ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
+        async move {
+            for number in ended.delivered.iter().chain(&ended.invalid) {
+                self.forget_letter(*number).await?;
+            }
+            Ok(())
+        }
+    }
 
     /// Deletes a delivered outbox message.
     fn forget_letter(
@@ -348,6 +366,10 @@ pub trait Transaction: Sized + Send {
         realm: &Realm,
         ended_unix_ms: u64,
     ) -> impl Future<Output = Result<u64, GuardError<Self::Error>>> + Send;
+}
+
+fn unsupported<E>(method: &str) -> GuardError<E> {
+    Problem::new(ErrorCode::Internal, format!("this store does not implement `Transaction::{method}`")).into()
 }
 
 /// An in-process store whose futures complete on the first poll, so that it needs no async runtime.

@@ -3,12 +3,12 @@
 use crate::{
     cluster::Cluster,
     conformance::{attempt, wait},
-    fast_path::Ready,
     postgres::{prepared, read},
+    prepared::Ready,
     server::connect,
 };
 use ringfence_guard::{
-    Admitted, Outcome, WriteResponse, postgres,
+    Admitted, ExternalEffect, Outcome, WriteResponse, postgres,
     protocol::{ErrorCode, Mode},
 };
 use std::{
@@ -102,6 +102,12 @@ fn nothing_is_written_without_its_transaction() {
         let newer = cluster.verified(6, &[("docs/a", Mode::Exclusive)]);
         cancel.store(1, Ordering::SeqCst);
         assert!(guard.admit(postgres::begin(&mut client), &attempt(&newer, "docs/a", 9)).await.is_err());
+        // An effect's claim may commit unfinished, so nothing but its transaction keeps it from blocking the resource.
+        cancel.store(1, Ordering::SeqCst);
+        let effect = ExternalEffect::within_ms(60_000);
+        assert!(
+            guard.claim(postgres::begin(&mut client), &attempt(&newer, "docs/a", 8), effect).await.is_err()
+        );
         let mut another = connect(&config).await.unwrap();
         let ready = Ready::on(&another).await;
         ready.write(&guard, &mut another, &attempt(&newer, "docs/a", 3), ("docs/a", 3, 2)).await.unwrap();
@@ -149,6 +155,24 @@ fn idle_transaction_blocks_others_only_until_its_timeout() {
             let found = write.query_one("SHOW idle_in_transaction_session_timeout", &[]).await.unwrap();
             assert_eq!(found.get::<_, String>(0), bound);
             write.finish(Ok(WriteResponse::new(204))).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_handler_waits_for_a_lock_for_a_second_unless_the_session_has_a_timeout() {
+    wait(async {
+        let (_, mut client) = prepared().await;
+        let cluster = Cluster::new();
+        let (guard, _clock) = cluster.guard();
+        let attempt = attempt(&cluster.verified(4, &[("docs/a", Mode::Exclusive)]), "docs/a", 1);
+        for (own, applied) in [("0", "1s"), ("3s", "3s")] {
+            client.batch_execute(&format!("SET lock_timeout = '{own}'")).await.unwrap();
+            let Admitted::Write(write) = guard.admit(postgres::begin(&mut client), &attempt).await.unwrap()
+            else {
+                panic!("a dropped write leaves its key unused");
+            };
+            assert_eq!(write.query_one("SHOW lock_timeout", &[]).await.unwrap().get::<_, String>(0), applied);
         }
     });
 }

@@ -2,7 +2,7 @@
 use crate::{
     cluster::Cluster,
     conformance::{attempt, key, wait},
-    fast_path::Ready,
+    prepared::Ready,
     server::{connect, fresh_database},
 };
 use ringfence_guard::{
@@ -100,7 +100,7 @@ async fn writes(writer: u64, rounds: u64, fences: &AtomicU64, config: &Config) -
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let mut db = connect(config).await.unwrap();
-    // Half of the writers use the fast path.
+    // Half of the writers use prepared statements.
     let ready = if writer.is_multiple_of(2) { Some(Ready::on(&db).await) } else { None };
     let choices =
         [("docs/**", "docs/a/b"), ("docs/a/**", "docs/a"), ("docs/a/b", "docs/a/b"), ("docs/c", "docs/c")];

@@ -1,4 +1,4 @@
-//! The claim of an effect route. `schema/write/effect_routes.sql` explains its two transactions.
+//! The claim of an effect route. `schema/api/effects.sql` explains its two transactions.
 use super::{
     EffectClaim,
     effect::StoredPlan,
@@ -21,9 +21,9 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 /// The lock keeps the record from being resolved before it is claimed again.
-const FIND: &str = "SELECT continuation FROM ringfence.operations
-    WHERE (cluster, tenant, principal, key) = ($1, $2, $3, $4) AND state IN ('running', 'unknown')
-        AND continuation IS NOT NULL FOR UPDATE";
+const FIND: &str = "SELECT nullif(record->'continuation', 'null')
+    FROM jsonb_array_elements(ringfence.find_operations($1, $2, $3, $4, with_adopted => false, for_update => true)) AS record
+    WHERE record->>'state' IN ('running', 'unknown')";
 
 /// The part of `operations.continuation` that the guard needs in order to finish without the handler.
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,12 +62,12 @@ impl EffectRoute {
         attempt: &Attempt,
     ) -> Result<Option<Continuation>, Response> {
         let RecordId { realm, principal, key } = RecordId::of(attempt);
-        let select = query_scalar::<_, Json<Continuation>>(FIND)
+        let select = query_scalar::<_, Option<Json<Continuation>>>(FIND)
             .bind(realm.cluster.to_string())
             .bind(realm.tenant.to_string())
             .bind(principal.to_string())
             .bind(key.to_string());
-        Ok(select.fetch_optional(&mut **transaction).await.map_err(failure)?.map(|found| found.0))
+        Ok(select.fetch_optional(&mut **transaction).await.map_err(failure)?.flatten().map(|found| found.0))
     }
 
     /// Takes over the claim of an earlier attempt, if its deadline has passed, and finishes it.

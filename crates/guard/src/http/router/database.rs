@@ -149,7 +149,9 @@ impl Database {
             return Err(Problem::new(ErrorCode::Internal, cause).into());
         }
 
-        let select = sqlx::query_scalar("SELECT template FROM ringfence.protected_tables ORDER BY 1");
+        let select = sqlx::query_scalar(
+            "SELECT entry->>'template' FROM jsonb_array_elements(ringfence.describe_tables()) AS entry",
+        );
         let templates: Vec<String> = select.fetch_all(&self.shared.pool).await.map_err(failure)?;
         if let Some(cause) = missing_protection(&self.shared.resources, &templates) {
             tracing::error!(?templates, "{cause}");

@@ -12,12 +12,11 @@ use crate::{
         writer::{Open, buffer, reject},
     },
     postgres::{agent_mark, protection::checked_rows},
+    protection::prepare_for_check,
 };
 use axum::BoxError;
 use axum_core::response::{IntoResponse, Response};
-use ringfence_protocol::{
-    ErrorCode, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER, problem::Applied,
-};
+use ringfence_protocol::{ErrorCode, OperationState, Problem, READ_POSITION_HEADER, problem::Applied};
 use serde_json::{Value, json};
 use sqlx::{query, query_scalar};
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -145,15 +144,12 @@ impl Execution {
 
         let settle = query_scalar::<_, Value>("SELECT ringfence.settle_effect($1)").bind(locator(&stored));
         let checked = checked_rows(&settle.fetch_one(&mut *transaction).await.map_err(explained)?);
-        if let Some(position) = &self.continuation.position {
-            response = response.with_header(READ_POSITION_HEADER, position);
-        }
-
+        let position = self.continuation.position.as_deref();
         let state = if response.status < 400 { OperationState::Succeeded } else { OperationState::Failed };
         if state == OperationState::Succeeded {
-            let resource = checked.created.unwrap_or_else(|| stored.record.request.resource.to_string());
-            response = checked.version.apply_to(response).with_header(RESOURCE_HEADER, resource);
-            response = crate::protection::with_changed(response, checked.changed);
+            response = checked.add_to(prepare_for_check(response, &stored.attempt, position));
+        } else if let Some(position) = position {
+            response = response.with_header(READ_POSITION_HEADER, position);
         }
 
         let Claim { record, attempt } = stored;

@@ -8,14 +8,12 @@ use sqlx::{PgConnection, PgPool, query, query_as};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const INSERT: &str = "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body)
-    SELECT '', '', topic, $1 || '-' || (place - 1), body
-    FROM unnest($2::text[], $3::text[]) WITH ORDINALITY AS messages (topic, body, place) ORDER BY place";
+const POST: &str = "SELECT ringfence.post_messages('', '', $1, $2, $3)";
 /// Claims the oldest message for a minute. A later one must not overtake one that another process is delivering.
-const CLAIM: &str = "UPDATE ringfence.outbox SET claimant = $2, claimed_until_unix_ms = ringfence.now_of('{}') + 60000
-    WHERE number = (SELECT min(number) FROM ringfence.outbox WHERE cluster = '' AND tenant = '' AND topic = $1)
-        AND (claimant IS NULL OR claimant = $2 OR claimed_until_unix_ms <= ringfence.now_of('{}'))
-    RETURNING number, key, body";
+const CLAIM: &str =
+    "SELECT number, key, body FROM ringfence.claim_messages('', '', $1, $2, 1, claim_ms => 60000),
+    jsonb_to_recordset(messages) AS message (number bigint, key text, body text)";
+const END: &str = "SELECT ringfence.end_messages($1, ARRAY[$2::bigint])";
 
 /// Half of the claim, so that a slow call has ended before another process takes over.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +36,8 @@ pub(super) async fn insert(
         return Ok(());
     }
     let (topics, bodies): (Vec<_>, Vec<_>) = messages.into_iter().map(|it| (it.topic, it.body)).unzip();
-    query(INSERT).bind(key_prefix).bind(topics).bind(bodies).execute(connection).await.map(drop)
+    let keys: Vec<_> = (0..topics.len()).map(|index| format!("{key_prefix}-{index}")).collect();
+    query(POST).bind(topics).bind(keys).bind(bodies).execute(connection).await.map(drop)
 }
 
 /// Passes each message that [`Tx::post`](super::Tx::post) has committed for `topic` to `send`, until the pool is closed.
@@ -49,6 +48,9 @@ pub(super) async fn insert(
 ///
 /// A crash just after `send` delivers a message twice. Pass [`OutboxMessage::key`] to the receiver, so that it can
 /// recognize the copy.
+///
+/// It asks four times a second, because another process may have posted a message. So a serverless database cannot sleep
+/// while this runs.
 ///
 /// ```no_run
 /// # async fn send_email(key: &str, body: &str) -> std::io::Result<()> { Ok(()) }
@@ -98,6 +100,6 @@ where
     let Some((number, key, body)) = claim.fetch_optional(pool).await? else { return Ok(false) };
 
     timeout(SEND_TIMEOUT, send(OutboxMessage { key, topic: topic.to_owned(), body, sender: None })).await??;
-    query("DELETE FROM ringfence.outbox WHERE number = $1").bind(number).execute(pool).await?;
+    query(END).bind(claimant).bind(number).execute(pool).await?;
     Ok(true)
 }

@@ -1,4 +1,4 @@
-//! A person's request to an effect route. `schema/write/effect_routes.sql` explains its record.
+//! A person's request to an effect route. `schema/api/effects.sql` explains its record.
 use super::{claim::failure, tx::PgTransaction};
 use crate::{
     Done, Guard, Outcome, Realm, RecordId, RetentionConfig, WriteResponse,

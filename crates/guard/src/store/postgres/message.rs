@@ -1,17 +1,20 @@
-//! Encodes the arguments and decodes the results of the functions in `sql/`.
+//! Encodes the arguments and decodes the results of the functions in `schema/api/` that begin and end a write.
 use super::{
     rows,
     statement::{Statement, Value},
 };
 use crate::{
     admission::{Admission, Effect, Verdict},
+    effects::outbox::{OutboxMessage, UNSIGNED_RECEIPTS},
     fence::{Expiry, Permit},
     idempotency::{
-        Record, RecordId, StoredResponse,
+        Record, StoredResponse,
+        attempt::Attempt,
         response::{Done, Outcome, WriteResponse},
     },
-    precondition::Expected,
+    precondition::{Expected, etag::Version},
     refusal::{Reason, StaleCause},
+    store::calls::{FailedWrite, FinishedWrite},
     verify::approval,
 };
 use ringfence_protocol::{Fence, LeaseId, Mode, OperationId, OperationState, Scope, id::ClusterId};
@@ -19,20 +22,28 @@ use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::{Value as Json, json};
 
 /// Maximum duration: thousands of years, yet small enough to add to a timestamp without overflowing `bigint`.
-const MAX_DURATION_MS: u64 = 1 << 50;
+pub(super) const MAX_DURATION_MS: u64 = 1 << 50;
 
-/// Encodes an attempt for `ringfence.judge`.
-pub(super) fn attempt(admission: &Admission<'_>) -> Json {
+/// Admits a write, and prepares the transaction for its handler. The first item of the result is that of `begin_write`.
+///
+/// Admission replaces a `lock_timeout` of 0 with 3 s, or with a shorter one for a protected resource. The handler then gets
+/// 1 s, because it holds the admission's locks while it waits. `Writer` explains `ringfence.statements`.
+pub(super) const BEGIN_WRITE: &str = "SELECT jsonb_build_array(begun,
+        CASE WHEN own_timeout = '0' AND current_setting('lock_timeout') = '3s' THEN set_config('lock_timeout', '1s', true) END,
+        CASE WHEN $27 THEN set_config('ringfence.statements', 'none', true) END)
+    FROM (SELECT current_setting('lock_timeout') AS own_timeout, ringfence.begin_write($1, $2, $3, $4, $5,
+        account => $6, other_fingerprints => $7, business_key => $8, preview => $9, alone => $10, deadline_ms => $11,
+        lookup => $12, leeway_ms => $13, retention_ms => $14, now_unix_ms => $15, route => $16, is_protected => $17,
+        expected_versions => $18, approval => $19, further_actions => $20, covers => $21, summary => $22, denied => $23,
+        positions => $24, check_positions => $25, disregards_independent => $26) AS begun) AS admitted";
+
+pub(super) const FINISH_WRITE: &str =
+    "SELECT ringfence.finish_write($1, $2, $3, $4, receipt => $5::text::jsonb,
+    state => $6, reference => $7, version => $8, fields => $9, now_unix_ms => $10)";
+
+pub(super) fn begin_write(admission: &Admission<'_>) -> Statement {
     let attempt = admission.attempt;
     let command = attempt.command();
-    let stated = attempt.expected().filter(|expected| !expected.is_unstated());
-    let versions = stated.map(|expected| {
-        // An empty list would mean that the resource must be absent. No resource has version 0.
-        if attempt.is_protected && expected.versions().is_empty() && *expected != Expected::Absent {
-            return vec!["0".to_owned()];
-        }
-        expected.versions().iter().map(|version| version.get().to_string()).collect::<Vec<_>>()
-    });
     let (deadline_ms, lookup) = match admission.effect {
         Effect::Inside => (None, false),
         Effect::External { deadline_ms, lookup } => (Some(deadline_ms.min(MAX_DURATION_MS)), lookup),
@@ -41,126 +52,151 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         Expiry::Leeway { ms } => Some(ms.min(MAX_DURATION_MS)),
         Expiry::OrderOnly => None,
     };
-    let mut encoded = json!({
-        "grant": &*attempt.grant().0,
-        "key": attempt.key.as_str(),
-        "fingerprint": attempt.fingerprint(),
-        "other_fingerprints": attempt.other_fingerprints,
-        "resource": command.request().resource,
-        "action": command.request().action,
-        "business_key": command.business_key(),
-        "expected_versions": versions,
-        "approval": attempt.approval.as_ref().map(|approval| &*approval.payload),
-        "deadline_ms": deadline_ms,
-        "lookup": lookup,
-        "leeway_ms": leeway_ms,
-        "retention_ms": admission.retention_ms.min(MAX_DURATION_MS),
-        "now_unix_ms": admission.clock.unix_ms(),
-        "preview": attempt.preview,
-        "alone": attempt.alone,
-        "compare": attempt.is_protected,
-        "check_tables": attempt.is_protected,
-        "account": attempt.account,
-    });
-    if attempt.is_resumed {
-        return without_first_checks(encoded);
-    }
-    command.extent.add_to(&mut encoded);
-    if attempt.has_summary {
-        encoded["summary"] = true.into();
-        encoded["denied"] = attempt.denied.as_deref().into();
-    }
-    encoded["route"] = attempt.route.as_deref().into();
-    if let Some(positions) = &attempt.positions {
-        encoded["positions"] = positions.header.as_str().into();
-        encoded["check_positions"] =
-            if positions.needs_direct_read { "direct".into() } else { positions.is_checked.into() };
-        encoded["disregards_independent"] = positions.disregards_independent.into();
-    }
-    encoded
-}
 
-/// Leaves only the checks of the key and the lease. The handler's own commit has outdated the reads of a resumed
-/// effect, and the approval may have expired since it was used.
-fn without_first_checks(mut encoded: Json) -> Json {
-    for name in ["expected_versions", "approval"] {
-        encoded[name] = Json::Null;
-    }
-    for name in ["compare", "check_tables"] {
-        encoded[name] = false.into();
-    }
-    let entries = encoded["grant"]["scopes"].as_array_mut().into_iter().flatten();
-    for entry in entries.filter_map(Json::as_object_mut) {
-        entry.remove("apr");
-    }
-    encoded
-}
-
-/// Inserts the record of a transactional write if admission did not create one.
-pub(super) const INSERT: &str =
-    "INSERT INTO ringfence.operations (cluster, tenant, principal, key, state, reference, status,
-    headers, body, ended_unix_ms, changed_to, changed_fields, without_answer, fingerprint, resource, action, run, lease,
-    fence)
-    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)";
-
-/// Builds the statement that inserts or completes the record of a transactional write.
-pub(super) fn save_record(record: &Record) -> Statement {
-    const KEEP: &str = "SELECT to_jsonb(ringfence.keep($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12))";
-    let RecordId { realm, principal, key } = &record.id;
-    let [status, headers, body] = response_of(record);
-    let without_answer = matches!(status, Value::Integer(None)).then(|| "too_large".to_owned());
     let mut values = vec![
-        Value::text(&realm.cluster),
-        Value::text(&realm.tenant),
-        Value::text(principal),
-        Value::text(&**key),
-        Value::text(record.state.as_str()),
-        Value::Text(record.reference.as_deref().map(Into::into)),
+        Value::Json(Some(claims(attempt))),
+        Value::text(attempt.key.as_str()),
+        Value::text(&attempt.fingerprint()),
+        Value::text(&command.request().resource),
+        Value::text(&command.request().action),
+        Value::optional_text(attempt.account.as_deref()),
+        Value::texts(&attempt.other_fingerprints),
+        Value::optional_text(command.business_key()),
+        Value::option(attempt.preview),
+        Value::option(attempt.alone),
+        Value::optional_number(deadline_ms),
+        Value::option(lookup),
+        Value::optional_number(leeway_ms),
+        Value::number(admission.retention_ms.min(MAX_DURATION_MS)),
+        Value::number(admission.clock.unix_ms()),
+    ];
+    // A resumed effect gets only the checks of the key and the lease. The handler's own commit has outdated its reads, and
+    // the approval may have expired since it was used.
+    values.extend(first_checks((!attempt.is_resumed).then_some(attempt)));
+    values.push(Value::option(attempt.is_watched));
+    Statement::new(BEGIN_WRITE, values)
+}
+
+fn claims(attempt: &Attempt) -> Json {
+    let mut claims = json!(&*attempt.grant().0);
+    if attempt.is_resumed {
+        let entries = claims["scopes"].as_array_mut().into_iter().flatten();
+        for entry in entries.filter_map(Json::as_object_mut) {
+            entry.remove("apr");
+        }
+    }
+    claims
+}
+
+/// Returns the arguments from `route` on, which are all `NULL` without an attempt.
+fn first_checks(attempt: Option<&Attempt>) -> [Value; 11] {
+    let extent = attempt.map(|attempt| &attempt.command().extent);
+    let summarized = attempt.filter(|attempt| attempt.has_summary);
+    let positions = attempt.and_then(|attempt| attempt.positions.as_ref());
+    let check_positions = positions
+        .and_then(|it| if it.needs_direct_read { Some("direct") } else { it.is_checked.then_some("rows") });
+    [
+        Value::optional_text(attempt.and_then(|attempt| attempt.route.as_deref())),
+        Value::option(attempt.is_some_and(|attempt| attempt.is_protected)),
+        Value::Texts(attempt.and_then(expected_versions)),
+        Value::Json(attempt.and_then(|attempt| Some(json!(&*attempt.approval.as_ref()?.payload)))),
+        extent.map_or(Value::Texts(None), |extent| Value::texts(&extent.actions)),
+        extent.map_or(Value::Texts(None), |extent| Value::texts(&extent.covers)),
+        Value::option(summarized.is_some()),
+        Value::optional_text(summarized.and_then(|attempt| attempt.denied.as_deref())),
+        Value::optional_text(positions.map(|positions| positions.header.as_str())),
+        Value::optional_text(check_positions),
+        Value::option(positions.is_some_and(|positions| positions.disregards_independent)),
+    ]
+}
+
+fn expected_versions(attempt: &Attempt) -> Option<Vec<String>> {
+    let expected = attempt.expected().filter(|expected| !expected.is_unstated())?;
+    // An empty list would mean that the resource must be absent. No resource has version 0.
+    if attempt.is_protected && expected.versions().is_empty() && *expected != Expected::Absent {
+        return Some(vec!["0".to_owned()]);
+    }
+    Some(expected.versions().iter().map(|version| version.get().to_string()).collect())
+}
+
+/// Returns `finish_write`, followed by a statement for any outbox messages.
+pub(super) fn finish_write(write: &FinishedWrite<'_>) -> Vec<Statement> {
+    let record = write.record;
+    let ([status, headers, body], [version, fields]) = (response_of(record), change(record));
+    let (receipt, signed) = split(write.receipt);
+    let values = [
+        Value::text(write.handle),
         status,
         headers,
         body,
-        Value::number(record.ended_unix_ms.unwrap_or_default()),
+        receipt,
+        Value::text(record.state.as_str()),
+        Value::optional_text(record.reference.as_deref()),
+        version,
+        fields,
+        Value::optional_number(record.ended_unix_ms),
     ];
-    values.extend(change(record));
-    if record.begun > 0 {
-        return Statement::new(KEEP, values);
-    }
-    values.extend([
-        Value::Text(without_answer),
-        Value::text(&record.fingerprint),
-        Value::text(&record.request.resource),
-        Value::text(&record.request.action),
-        Value::text(&record.holder.run),
-        Value::text(&record.holder.lease),
-        Value::number(record.holder.fence.get()),
-    ]);
-    Statement::new(INSERT, values)
+
+    let messages: Vec<_> = write.messages.iter().chain(signed).collect();
+    let mut statements = vec![Statement::new(FINISH_WRITE, values)];
+    statements.extend((!messages.is_empty()).then(|| rows::post_messages(&record.id.realm, &messages)));
+    statements
 }
 
-/// Builds the statement that settles an external effect, unless it has been claimed again.
-pub(super) fn finish(record: &Record) -> Statement {
-    const FINISH: &str = "SELECT to_jsonb(ringfence.finish($1, $2, $3, $4, $5, $6, $7, $8, $9))";
-    let [status, headers, body] = response_of(record);
-    let reference = Value::Text(record.reference.as_deref().map(Into::into));
-    let state = Value::text(record.state.as_str());
-    let [made, fields] = change(record);
-    let values =
-        [record_locator(record), status, headers, body, state, reference, begun(record), made, fields];
-    Statement::new(FINISH, values)
+/// Returns a statement for any signed receipt, followed by `fail_write`. If the transaction `has_ended`, its rollback has
+/// also undone the admission, with the high-water marks.
+pub(super) fn fail_write(write: &FailedWrite<'_>, has_ended: bool) -> Vec<Statement> {
+    const FAIL_WRITE: &str = "SELECT ringfence.fail_write($1, $2, $3::text::jsonb, $4, columns => $5,
+        seen_version => $6, now_unix_ms => $7)->'changed_fields'";
+    let ending = match (write.cause.is_unexplained, has_ended) {
+        (true, _) => "unexplained",
+        (false, true) => "rolled_back",
+        (false, false) => "freed",
+    };
+    let (receipt, signed) = split(write.receipt);
+    let values = [
+        Value::optional_text(write.handle),
+        Value::text(ending),
+        receipt,
+        Value::Json(has_ended.then(|| json!(write.grant.claims()))),
+        Value::Json(write.cause.columns.clone()),
+        Value::optional_number(write.cause.seen_version.map(Version::get)),
+        Value::number(write.now_unix_ms),
+    ];
+
+    let post = signed.map(|signed| rows::post_messages(&write.record.id.realm, &[signed]));
+    post.into_iter().chain([Statement::new(FAIL_WRITE, values)]).collect()
+}
+
+/// Returns the argument for an unsigned receipt, and a signed one, which is posted like any other message.
+fn split(receipt: Option<&OutboxMessage>) -> (Value, Option<&OutboxMessage>) {
+    match receipt {
+        Some(receipt) if receipt.topic == UNSIGNED_RECEIPTS => (Value::text(&receipt.body), None),
+        signed => (Value::Text(None), signed),
+    }
+}
+
+/// Builds the statement that gives a claimed effect a `state` of `resolve_operation`, unless it has been claimed again. Its
+/// result is `NULL` if that has succeeded.
+pub(super) fn resolve(record: &Record, state: &str) -> Statement {
+    const RESOLVE: &str = "SELECT ringfence.resolve_operation($1, $2, $3, $4, $5, $6, $7, $8, reference => $9,
+        begun => $10, deadline_unix_ms => $11, version => $12, fields => $13, now_unix_ms => $14, is_own_claim => true)";
+    let mut values = Vec::from(rows::id_parameters(&record.id));
+    values.push(Value::text(state));
+    values.extend(response_of(record));
+    values.extend([
+        Value::optional_text(record.reference.as_deref()),
+        Value::count(record.begun),
+        Value::optional_number(record.deadline_unix_ms),
+    ]);
+    values.extend(change(record));
+    values.push(Value::optional_number(record.ended_unix_ms));
+    Statement::new(RESOLVE, values)
 }
 
 fn change(record: &Record) -> [Value; 2] {
-    let made = record.made.map(|version| version.get().cast_signed());
     let fields = (!record.changed_fields.is_empty()).then(|| json!(record.changed_fields));
-    [Value::Bigint(made), Value::Json(fields)]
-}
-
-pub(super) fn free(record: &Record) -> Statement {
-    Statement::new("SELECT to_jsonb(ringfence.free($1, $2))", [record_locator(record), begun(record)])
-}
-
-fn begun(record: &Record) -> Value {
-    Value::Integer(Some(i32::try_from(record.begun).unwrap_or(i32::MAX)))
+    [Value::optional_number(record.made.map(Version::get)), Value::Json(fields)]
 }
 
 fn response_of(record: &Record) -> [Value; 3] {
@@ -173,17 +209,6 @@ fn response_of(record: &Record) -> [Value; 3] {
         Value::Json(response.map(|response| json!(response.headers))),
         Value::Bytes(response.map(|response| response.body.clone())),
     ]
-}
-
-/// Encodes the attempt fields that identify a record.
-fn record_locator(record: &Record) -> Value {
-    let RecordId { realm, principal, key } = &record.id;
-    Value::Json(Some(json!({
-        "grant": {"iss": realm.cluster, "tenant": realm.tenant, "principal": principal},
-        "key": key,
-        "now_unix_ms": record.ended_unix_ms,
-        "deadline_unix_ms": record.deadline_unix_ms,
-    })))
 }
 
 #[derive(Deserialize)]
@@ -284,7 +309,7 @@ fn letter<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Mode, D::Error> 
     mode.ok_or_else(|| D::Error::custom("the mode must be x, s or o"))
 }
 
-/// Decodes the result of `ringfence.judge`.
+/// Decodes the verdict of `ringfence.begin_write`.
 pub(super) fn verdict(json: Json, admission: &Admission<'_>) -> Result<Verdict, serde_json::Error> {
     let claims = admission.attempt.grant().claims();
     Ok(match serde_json::from_value(json)? {

@@ -38,7 +38,7 @@
 //! Within a larger transaction, pass `outer.transaction()` to give the guard a savepoint. Do not do this for
 //! [`Guard::claim`](crate::Guard::claim), which must be durable before the external effect starts.
 //!
-//! [`Prepared`] caches the guard's statements on a connection, reducing their cost by a third.
+//! [`Prepared`] caches the guard's statements on a connection, so that PostgreSQL parses them only once.
 //! [`Prepared::fenced_update`] performs a complete single-row write in one call.
 //!
 //! ```
@@ -75,7 +75,6 @@
 //! documentation before returning it to service.
 #[cfg(any(feature = "sqlx", all(feature = "axum", feature = "cluster-no-provider")))]
 pub(crate) mod agent_mark;
-mod fast_path;
 mod message;
 mod migrate;
 #[cfg(feature = "postgres")]

@@ -1,7 +1,7 @@
 //! Decodes what the SQL functions report about protected tables.
 use crate::{
     GuardError, Reason, Refusal, Version,
-    protection::{CheckedRows, FinalVersion, Protection},
+    protection::{CheckedRows, Protection},
 };
 use ringfence_protocol::{ErrorCode, Problem, ResourceChanges};
 use serde::Deserialize;
@@ -25,11 +25,11 @@ pub(super) fn stale_version(verdict: &Json, expected: Option<String>) -> Reason 
     Reason::StaleVersion { expected, current, changed_fields: Vec::new(), changes: changes(verdict) }
 }
 
-pub(super) fn of_verdict(verdict: &Json) -> Protection {
+pub(super) fn of_verdict(verdict: &Json, handle: Option<&str>) -> Protection {
     Protection {
+        handle: handle.map(str::to_owned),
         is_tracked: verdict["tracked"] == true,
         is_compared: verdict["protected"] == true,
-        has_summary: verdict["summary"] == true,
         version: version(verdict),
         position: verdict["position"].as_str().map(str::to_owned),
     }
@@ -47,15 +47,20 @@ pub(super) fn position_refusal(verdict: &Json) -> Option<Reason> {
     })
 }
 
-/// Decodes the result of `ringfence.settle`.
+/// Decodes the result of `ringfence.finish_write` or `ringfence.settle_effect`.
 pub(crate) fn checked_rows(result: &Json) -> CheckedRows {
-    let is_own_change = result["unchanged"] != true && result["created"].is_null();
     CheckedRows {
-        version: FinalVersion { version: version(result), is_own_change },
+        version: version(result),
         created: result["created"].as_str().map(str::to_owned),
         written: Deserialize::deserialize(&result["written"]).ok(),
         changed: result["changed"].as_str().map(str::to_owned),
     }
+}
+
+/// Returns whether the detail of an error is a rejection with `wrote_nothing`.
+pub(super) fn wrote_nothing(detail: Option<&str>) -> bool {
+    let verdict = detail.and_then(|detail| serde_json::from_str::<Json>(detail).ok());
+    verdict.is_some_and(|verdict| verdict["wrote_nothing"] == true)
 }
 
 /// Decodes a rejection that was raised at the end of a write, or at its commit.

@@ -1,7 +1,10 @@
-//! Queries and row decoding for everything other than admission.
-use super::statement::{Statement, Value};
+//! Queries and row decoding for everything other than a write.
+use super::{
+    message::MAX_DURATION_MS,
+    statement::{Statement, Value},
+};
 use crate::{
-    effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, Sender},
+    effects::outbox::{OutboxMessage, PendingMessage, Sender},
     fence::high_water_marks::{ModeMarks, Realm},
     idempotency::{
         Holder, Record, RecordId, StoredResponse,
@@ -9,6 +12,7 @@ use crate::{
         response::{Outcome, WriteResponse},
     },
     precondition::etag::Version,
+    store::calls::{ClaimedMessages, LookupRequest, MessageRequest, ReadRequest},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ringfence_protocol::{
@@ -16,117 +20,141 @@ use ringfence_protocol::{
     id::ClusterId,
 };
 use serde::{Deserialize, de::Error};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
-const MARKS: &str =
-    "SELECT jsonb_build_array(max(exclusive), max(shared), max(optimistic)) FROM ringfence.marks
-    WHERE cluster = $1 AND tenant = $2 AND scope = $3 GROUP BY scope";
-const RECORD: &str = "SELECT to_jsonb(operation) || jsonb_build_object('body', encode(body, 'base64'))
-    FROM ringfence.operations AS operation WHERE cluster = $1 AND tenant = $2 AND principal = $3 AND key = $4";
-const UNKNOWN: &str = "
-    SELECT jsonb_agg(to_jsonb(operation) || jsonb_build_object('body', encode(body, 'base64')) ORDER BY deadline_unix_ms)
-    FROM (SELECT * FROM ringfence.operations WHERE cluster = ANY ($1::text || ARRAY(SELECT other FROM ringfence.other_clusters($1, $2) WHERE is_adopted))
-        AND tenant = $2 AND state IN ('running', 'unknown')
-        AND (state = 'unknown' OR deadline_unix_ms <= $3) ORDER BY deadline_unix_ms LIMIT $4) AS operation";
-const REFER: &str = "UPDATE ringfence.operations SET reference = $5
-    WHERE cluster = $1 AND tenant = $2 AND principal = $3 AND key = $4 RETURNING to_jsonb(true)";
-const CHANGED: &str = "SELECT ringfence.changed_since($1, $2, $3, $4)";
-const LEARN: &str = "SELECT NULL::jsonb FROM ringfence.learn($1, $2, $3, $4)";
-/// Inserts outbox messages. An empty string encodes `NULL`, since principals and keys are never empty.
-const POST: &str = "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body, principal, operation)
-    SELECT $1, $2, topic, key, body, nullif(principal, ''), nullif(operation, '')
-    FROM unnest($3, $4, $5, $6, $7) AS letter (topic, key, body, principal, operation)";
-const WAITING: &str =
-    "SELECT jsonb_agg(jsonb_build_array(number, topic, key, body, principal, operation) ORDER BY number)
-    FROM (SELECT * FROM ringfence.outbox WHERE cluster = $1 AND tenant = $2 AND topic = $3 ORDER BY number LIMIT $4) AS letters";
-const COUNT_WAITING: &str = "SELECT to_jsonb(count(*))
-    FROM (SELECT FROM ringfence.outbox WHERE cluster = $1 AND tenant = $2 AND topic = $3 ORDER BY number LIMIT $4) AS letters";
-const CLAIM_MESSAGE: &str = "UPDATE ringfence.outbox SET claimant = $2, claimed_until_unix_ms = $4
-    WHERE number = $1 AND (claimant IS NULL OR claimant = $2 OR claimed_until_unix_ms <= $3) RETURNING to_jsonb(true)";
-pub(super) const DELETE_MESSAGE: &str = "DELETE FROM ringfence.outbox WHERE number = $1";
-const RETIRE: &str = "SELECT to_jsonb(ringfence.retire_before($1, $2, $3))";
-
-pub(super) fn learn(realm: &Realm, events: Json, now_unix_ms: u64) -> Statement {
-    let [cluster, tenant] = realm_parameters(realm);
-    Statement::new(LEARN, [cluster, tenant, Value::Json(Some(events)), Value::number(now_unix_ms)])
-}
-
-pub(super) fn marks_at(realm: &Realm, scope: &str) -> Statement {
-    let [cluster, tenant] = realm_parameters(realm);
-    Statement::new(MARKS, [cluster, tenant, Value::text(scope)])
-}
-
-pub(super) fn changed_since(realm: &Realm, resource: &ResourceId, version: Version) -> Statement {
-    let [cluster, tenant] = realm_parameters(realm);
-    Statement::new(CHANGED, [cluster, tenant, Value::text(resource), Value::number(version.get())])
-}
-
-pub(super) fn record_of(id: &RecordId) -> Statement {
-    let [cluster, tenant] = realm_parameters(&id.realm);
-    Statement::new(RECORD, [cluster, tenant, Value::text(&id.principal), Value::text(&*id.key)])
-}
-
-pub(super) fn refer(id: &RecordId, reference: &str) -> Statement {
-    let [cluster, tenant] = realm_parameters(&id.realm);
-    let values = [cluster, tenant, Value::text(&id.principal), Value::text(&*id.key), Value::text(reference)];
-    Statement::new(REFER, values)
-}
-
-pub(super) fn unknown_at(realm: &Realm, now_unix_ms: u64, limit: u32) -> Statement {
-    let [cluster, tenant] = realm_parameters(realm);
-    Statement::new(UNKNOWN, [cluster, tenant, Value::number(now_unix_ms), Value::number(limit.into())])
-}
-
-pub(super) fn realm_parameters(realm: &Realm) -> [Value; 2] {
+fn realm_parameters(realm: &Realm) -> [Value; 2] {
     [Value::text(&realm.cluster), Value::text(&realm.tenant)]
 }
 
-pub(super) fn post(realm: &Realm, messages: &[OutboxMessage]) -> Statement {
+pub(super) fn id_parameters(id: &RecordId) -> [Value; 4] {
+    let [cluster, tenant] = realm_parameters(&id.realm);
+    [cluster, tenant, Value::text(&id.principal), Value::text(&*id.key)]
+}
+
+/// Builds a statement whose parameters start with the cluster and the tenant.
+pub(super) fn in_realm(
+    sql: &'static str,
+    realm: &Realm,
+    values: impl IntoIterator<Item = Value>,
+) -> Statement {
+    Statement::new(sql, realm_parameters(realm).into_iter().chain(values).collect::<Vec<_>>())
+}
+
+pub(super) fn begin_read(read: &ReadRequest) -> Statement {
+    let resource = Value::optional_text(read.resource.as_ref().map(ResourceId::as_str));
+    let [is_direct, needs_position] =
+        [read.is_direct, read.needs_position].map(|it| Value::Boolean(Some(it)));
+    Statement::new("SELECT to_jsonb(ringfence.begin_read($1, $2, $3))", [resource, is_direct, needs_position])
+}
+
+pub(super) fn store_events(realm: &Realm, events: Json, now_unix_ms: u64) -> Statement {
+    let sql = "SELECT to_jsonb(ringfence.store_events($1, $2, $3, $4))";
+    in_realm(sql, realm, [Value::Json(Some(events)), Value::number(now_unix_ms)])
+}
+
+/// Only tests compare the marks of stores, so the schema's API has no function for this.
+pub(super) fn marks_at(realm: &Realm, scope: &str) -> Statement {
+    let sql = "SELECT jsonb_build_array(max(exclusive), max(shared), max(optimistic)) FROM ringfence.marks
+        WHERE cluster = $1 AND tenant = $2 AND scope = $3 GROUP BY scope";
+    in_realm(sql, realm, [Value::text(scope)])
+}
+
+/// The guard has already checked the grant's expiry.
+pub(super) fn look_up(lookup: &LookupRequest<'_>) -> Statement {
+    let sql =
+        "SELECT ringfence.look_up($1, $2, $3, $4, leeway_ms => NULL, retention_ms => $5, now_unix_ms => $6)";
+    let values = [
+        Value::Json(Some(json!(lookup.grant.claims()))),
+        Value::Texts(Some(lookup.keys.clone())),
+        Value::Boolean(Some(lookup.responses)),
+        Value::optional_text(lookup.account),
+        Value::number(lookup.retention_ms.min(MAX_DURATION_MS)),
+        Value::number(lookup.now_unix_ms),
+    ];
+    Statement::new(sql, values)
+}
+
+pub(super) fn record_of(id: &RecordId) -> Statement {
+    Statement::new(
+        "SELECT ringfence.find_operations($1, $2, $3, $4, with_adopted => false)",
+        id_parameters(id),
+    )
+}
+
+pub(super) fn refer(id: &RecordId, reference: &str) -> Statement {
+    let mut values = Vec::from(id_parameters(id));
+    values.push(Value::text(reference));
+    Statement::new("SELECT ringfence.resolve_operation($1, $2, $3, $4, 'referred', reference => $5)", values)
+}
+
+pub(super) fn unknown_at(realm: &Realm, now_unix_ms: u64, limit: u32) -> Statement {
+    let sql = "SELECT ringfence.find_operations($1, $2, max_count => $3, now_unix_ms => $4)";
+    in_realm(sql, realm, [Value::count(limit), Value::number(now_unix_ms)])
+}
+
+pub(super) fn post_messages(realm: &Realm, messages: &[&OutboxMessage]) -> Statement {
     let column = |of: fn(&OutboxMessage) -> &str| {
         Value::Texts(Some(messages.iter().map(|message| of(message).to_owned()).collect()))
     };
-    let [cluster, tenant] = realm_parameters(realm);
     let columns = [
-        cluster,
-        tenant,
         column(|message| &message.topic),
         column(|message| &message.key),
         column(|message| &message.body),
         column(|message| message.sender.as_ref().map_or("", |of| of.principal.as_str())),
         column(|message| message.sender.as_ref().map_or("", |of| &of.key)),
     ];
-    Statement::new(POST, columns)
+    in_realm("SELECT NULL::jsonb FROM ringfence.post_messages($1, $2, $3, $4, $5, $6, $7)", realm, columns)
 }
 
-pub(super) fn waiting(realm: &Realm, topic: &str, limit: u32) -> Statement {
-    let [cluster, tenant] = realm_parameters(realm);
-    Statement::new(WAITING, [cluster, tenant, Value::text(topic), Value::number(limit.into())])
+pub(super) fn list_messages(realm: &Realm, topic: &str, limit: u32) -> Statement {
+    let sql = "SELECT to_jsonb(ringfence.claim_messages($1, $2, $3, NULL, $4))";
+    in_realm(sql, realm, [Value::text(topic), Value::count(limit)])
 }
 
-pub(super) fn count_waiting(realm: &Realm, topic: &str, limit: u32) -> Statement {
-    let [cluster, tenant] = realm_parameters(realm);
-    Statement::new(COUNT_WAITING, [cluster, tenant, Value::text(topic), Value::number(limit.into())])
+pub(super) fn claim_messages(realm: &Realm, request: &MessageRequest<'_>) -> Statement {
+    let MessageRequest { topic, claim, max_count, max_bytes, in_order } = request;
+    let values = [
+        Value::text(topic),
+        Value::text(&claim.claimant),
+        Value::count(*max_count),
+        Value::number(claim.until_unix_ms.saturating_sub(claim.now_unix_ms)),
+        Value::Boolean(Some(*in_order)),
+        Value::optional_number(*max_bytes),
+        Value::number(claim.now_unix_ms),
+    ];
+    in_realm("SELECT to_jsonb(ringfence.claim_messages($1, $2, $3, $4, $5, $6, $7, $8, $9))", realm, values)
 }
 
-pub(super) fn claim_message(number: u64, claim: &MessageClaim) -> Statement {
-    let [number, now, until] = [number, claim.now_unix_ms, claim.until_unix_ms].map(Value::number);
-    Statement::new(CLAIM_MESSAGE, [number, Value::text(&claim.claimant), now, until])
+pub(super) fn end_messages(claimant: Option<&str>, delivered: &[u64], invalid: &[u64]) -> Statement {
+    let numbers =
+        |numbers: &[u64]| Value::Bigints(numbers.iter().map(|number| number.cast_signed()).collect());
+    let values = [Value::optional_text(claimant), numbers(delivered), numbers(invalid)];
+    Statement::new("SELECT NULL::jsonb FROM ringfence.end_messages($1, $2, invalid => $3)", values)
 }
 
-pub(super) fn retire_before(realm: &Realm, ended_unix_ms: u64) -> Statement {
-    let [cluster, tenant] = realm_parameters(realm);
-    Statement::new(RETIRE, [cluster, tenant, Value::number(ended_unix_ms)])
-}
+/// Decodes the result of `ringfence.claim_messages`.
+pub(super) fn messages(found: Json) -> Result<ClaimedMessages, serde_json::Error> {
+    #[derive(Deserialize)]
+    struct Claimed {
+        messages: Vec<Message>,
+        pending: u32,
+    }
+    #[derive(Deserialize)]
+    struct Message {
+        number: u64,
+        topic: String,
+        key: String,
+        body: String,
+        principal: Option<Principal>,
+        operation: Option<Box<str>>,
+    }
 
-/// Decodes pending messages. `jsonb_agg` returns `NULL` if there are none.
-pub(super) fn decode_messages(found: Json) -> Result<Vec<PendingMessage>, serde_json::Error> {
-    type Row = (u64, String, String, String, Option<Principal>, Option<Box<str>>);
-    let found: Option<Vec<Row>> = serde_json::from_value(found)?;
-    let message = |(number, topic, key, body, principal, operation): Row| {
+    let Claimed { messages, pending } = serde_json::from_value(found)?;
+    let message = |Message { number, topic, key, body, principal, operation }| {
         let sender = principal.zip(operation).map(|(principal, key)| Sender { principal, key });
         PendingMessage { number, letter: OutboxMessage { key, topic, body, sender } }
     };
-    Ok(found.unwrap_or_default().into_iter().map(message).collect())
+    Ok(ClaimedMessages { messages: messages.into_iter().map(message).collect(), pending })
 }
 
 /// Decodes high-water marks. The table allows only valid fences and 0, which means "never seen".
@@ -135,7 +163,7 @@ pub(super) fn marks(found: Json) -> Result<ModeMarks, serde_json::Error> {
     Ok(ModeMarks { exclusive, shared, optimistic })
 }
 
-/// Decodes operation records. `jsonb_agg` returns `NULL` if there are none.
+/// Decodes the result of `ringfence.find_operations`.
 pub(super) fn records(found: Json, realm: &Realm) -> Result<Vec<Record>, serde_json::Error> {
     #[derive(Deserialize)]
     struct Owner {
@@ -143,12 +171,12 @@ pub(super) fn records(found: Json, realm: &Realm) -> Result<Vec<Record>, serde_j
         principal: Principal,
         key: Box<str>,
     }
-    let found: Option<Vec<Json>> = serde_json::from_value(found)?;
+    let found: Vec<Json> = serde_json::from_value(found)?;
     let read = |row: Json| {
         let Owner { cluster, principal, key } = Owner::deserialize(&row)?;
         record(row, &RecordId { realm: Realm { cluster, ..realm.clone() }, principal, key })
     };
-    found.unwrap_or_default().into_iter().map(read).collect()
+    found.into_iter().map(read).collect()
 }
 
 #[derive(Deserialize)]
@@ -175,7 +203,7 @@ struct Row {
     changed_fields: Option<Vec<String>>,
 }
 
-pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Error> {
+fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Error> {
     let row: Row = serde_json::from_value(row)?;
     let response = match (row.status, row.without_answer.as_deref()) {
         (Some(status), _) => {

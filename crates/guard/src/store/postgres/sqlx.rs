@@ -1,7 +1,7 @@
 //! PostgreSQL storage through `sqlx`, in a transaction from the service's pool.
 //!
-//! This driver does not pipeline, so the admission check and the operation record each cost an extra round
-//! trip. It caches prepared statements automatically.
+//! This driver does not pipeline, so the admission check, its savepoint and the operation record each cost an extra
+//! round trip. It caches prepared statements automatically.
 //!
 //! ```
 //! # use ringfence_guard::{Admitted, WriteResponse, Attempt, Done, Expected, Guard, GuardError, Version, Write};
@@ -36,6 +36,7 @@ use super::{
 use crate::{
     error::GuardError,
     precondition::{Expected, etag::Version},
+    store::calls::WriteError,
     write::Write,
 };
 use serde_json::Value as Json;
@@ -129,6 +130,7 @@ async fn execute_statement(
         Value::Texts(value) => query.bind(value),
         Value::Integer(value) => query.bind(value),
         Value::Bigint(value) => query.bind(value),
+        Value::Bigints(value) => query.bind(value),
         Value::Boolean(value) => query.bind(value),
         Value::Json(value) => query.bind(value),
         Value::Bytes(value) => query.bind(value),
@@ -137,17 +139,61 @@ async fn execute_statement(
     row.map_or(Ok(None), |row| row.try_get(0))
 }
 
+async fn execute_each(
+    connection: &mut PgConnection,
+    statements: Vec<Statement>,
+) -> Result<Vec<Option<Json>>, WriteError<Error>> {
+    let mut results = Vec::with_capacity(statements.len());
+    for statement in statements {
+        results.push(execute_statement(connection, statement).await.map_err(|error| {
+            let own = error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+            let wrote_nothing = protection::wrote_nothing(own.and_then(PgDatabaseError::detail));
+            WriteError { error: error.into(), wrote_nothing }
+        })?);
+    }
+    Ok(results)
+}
+
+/// A connection on which each statement commits by itself. Work that takes one statement saves two round trips on it.
+#[cfg(feature = "cluster-no-provider")]
+pub(crate) struct Autocommit(pub(crate) sqlx::pool::PoolConnection<Postgres>);
+
+#[cfg(feature = "cluster-no-provider")]
+impl Session for Autocommit {
+    type Error = Error;
+    type Target = PgConnection;
+
+    async fn execute_all(
+        &mut self,
+        statements: Vec<Statement>,
+        _may_commit: bool,
+    ) -> Result<Vec<Option<Json>>, WriteError<Error>> {
+        execute_each(&mut self.0, statements).await
+    }
+
+    async fn end(mut self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {
+        self.send(statements).await.map(drop)
+    }
+
+    fn target(&self) -> &PgConnection {
+        &self.0
+    }
+
+    fn target_mut(&mut self) -> &mut PgConnection {
+        &mut self.0
+    }
+}
+
 impl Session for Transaction<'_, Postgres> {
     type Error = Error;
     type Target = PgConnection;
-    const SENDS_WITH_BEGIN: bool = false;
 
-    async fn send(&mut self, statements: Vec<Statement>) -> Result<Vec<Option<Json>>, GuardError<Error>> {
-        let mut results = Vec::with_capacity(statements.len());
-        for statement in statements {
-            results.push(execute_statement(self, statement).await?);
-        }
-        Ok(results)
+    async fn execute_all(
+        &mut self,
+        statements: Vec<Statement>,
+        _may_commit: bool,
+    ) -> Result<Vec<Option<Json>>, WriteError<Error>> {
+        execute_each(self, statements).await
     }
 
     async fn end(mut self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {

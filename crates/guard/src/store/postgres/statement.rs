@@ -12,8 +12,10 @@ pub(crate) enum Value {
     Integer(Option<i32>),
     /// `bigint`
     Bigint(Option<i64>),
+    /// `bigint[]`
+    Bigints(Vec<i64>),
     /// `boolean`
-    Boolean(bool),
+    Boolean(Option<bool>),
     /// `jsonb`
     Json(Option<Json>),
     /// `bytea`
@@ -42,6 +44,29 @@ impl Statement {
 impl Value {
     pub(crate) fn text(value: &(impl ToString + ?Sized)) -> Self {
         Self::Text(Some(value.to_string()))
+    }
+
+    pub(crate) fn optional_text(value: Option<&str>) -> Self {
+        Self::Text(value.map(str::to_owned))
+    }
+
+    /// An empty list is `NULL`.
+    pub(crate) fn texts(values: &[impl ToString]) -> Self {
+        Self::Texts((!values.is_empty()).then(|| values.iter().map(ToString::to_string).collect()))
+    }
+
+    /// An option that is off is `NULL`, as if it had been omitted.
+    pub(crate) fn option(is_on: bool) -> Self {
+        Self::Boolean(is_on.then_some(true))
+    }
+
+    /// Converts to `integer`, saturating.
+    pub(crate) fn count(value: u32) -> Self {
+        Self::Integer(Some(i32::try_from(value).unwrap_or(i32::MAX)))
+    }
+
+    pub(crate) fn optional_number(value: Option<u64>) -> Self {
+        value.map_or(Self::Bigint(None), Self::number)
     }
 
     /// Converts to `bigint`, saturating at a value that no clock or counter reaches.

@@ -6,7 +6,7 @@ use super::{
     session::Session,
     statement::{Statement, Value},
 };
-use crate::{error::GuardError, verify::VerifiedGrant};
+use crate::{error::GuardError, store::calls::WriteError, verify::VerifiedGrant};
 use futures_util::future::join_all;
 use serde_json::Value as Json;
 use std::{
@@ -16,13 +16,11 @@ use std::{
 };
 use tokio_postgres::{
     Client, Error,
+    error::DbError,
     types::{ToSql, Type},
 };
 
-/// Begins a transaction and sets a flag with which `ringfence.judge_at_once` confirms that it runs inside
-/// one.
-const BEGIN: Statement =
-    Statement::command("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL ringfence.begun = 'on'");
+const BEGIN: Statement = Statement::command("BEGIN ISOLATION LEVEL READ COMMITTED");
 const COMMIT: Statement = Statement::command("COMMIT");
 
 impl From<Error> for GuardError<Error> {
@@ -34,6 +32,12 @@ impl From<Error> for GuardError<Error> {
         }
         if error.code().is_some_and(|code| is_busy(code.code())) { Self::Busy } else { Self::Store(error) }
     }
+}
+
+/// Classifies the error of pipelined statements, of which one may have been `COMMIT`.
+fn write_error(error: Error, may_have_committed: bool) -> WriteError<Error> {
+    let wrote_nothing = protection::wrote_nothing(error.as_db_error().and_then(DbError::detail));
+    WriteError { error: if may_have_committed { commit_error(error) } else { error.into() }, wrote_nothing }
 }
 
 /// Classifies a commit error. Without a definite response from the server, the outcome is uncertain.
@@ -49,6 +53,7 @@ impl Value {
             Self::Texts(value) => (value, Type::TEXT_ARRAY),
             Self::Integer(value) => (value, Type::INT4),
             Self::Bigint(value) => (value, Type::INT8),
+            Self::Bigints(value) => (value, Type::INT8_ARRAY),
             Self::Boolean(value) => (value, Type::BOOL),
             Self::Json(value) => (value, Type::JSONB),
             Self::Bytes(value) => (value, Type::BYTEA),
@@ -58,7 +63,7 @@ impl Value {
 
 /// Pipelines statements. Each is sent when its future is first polled, which happens immediately and in
 /// order.
-pub(super) async fn send(
+async fn send(
     client: &Client,
     prepared: Option<&Prepared>,
     statements: &[Statement],
@@ -123,10 +128,13 @@ impl Connected for Transaction<'_> {
 impl Session for tokio_postgres::Transaction<'_> {
     type Error = Error;
     type Target = Self;
-    const SENDS_WITH_BEGIN: bool = false;
 
-    async fn send(&mut self, statements: Vec<Statement>) -> Result<Vec<Option<Json>>, GuardError<Error>> {
-        Ok(send(self.client(), None, &statements).await?)
+    async fn execute_all(
+        &mut self,
+        statements: Vec<Statement>,
+        _may_commit: bool,
+    ) -> Result<Vec<Option<Json>>, WriteError<Error>> {
+        send(self.client(), None, &statements).await.map_err(|error| write_error(error, false))
     }
 
     async fn end(self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {
@@ -153,8 +161,8 @@ const NOT_BEGUN: &str =
 pub struct Transaction<'c> {
     /// Borrowed mutably to exclude other users, but held as a shared reference so that no nested transaction
     /// can start.
-    pub(super) client: &'c Client,
-    pub(super) prepared: Option<&'c Prepared>,
+    client: &'c Client,
+    prepared: Option<&'c Prepared>,
     is_open: bool,
     grant: Option<VerifiedGrant>,
 }
@@ -171,47 +179,50 @@ impl<'c> Transaction<'c> {
         Self { client, prepared, is_open: false, grant: None }
     }
 
-    async fn raise_marks(mut self, grant: &VerifiedGrant) -> Result<(), GuardError<Error>> {
-        crate::store::Transaction::observe(&mut self, grant.claims()).await?;
-        self.is_open = false;
-        Ok(send(self.client, None, &[COMMIT]).await.map(drop)?)
-    }
-
-    /// Prepends `BEGIN` if it has not been sent, and marks the transaction as open.
-    pub(super) fn with_begin(&mut self, mut statements: Vec<Statement>) -> Vec<Statement> {
-        if !self.is_open {
-            self.is_open = true;
-            statements.insert(0, BEGIN);
-        }
-        statements
+    async fn raise_marks(&mut self, grant: &VerifiedGrant) -> Result<(), GuardError<Error>> {
+        crate::store::Transaction::observe(self, grant.claims()).await?;
+        self.execute_all(Vec::new(), true).await.map(drop).map_err(|failure| failure.error)
     }
 }
 
 impl<'c> Session for Transaction<'c> {
     type Error = Error;
     type Target = &'c Client;
-    const SENDS_WITH_BEGIN: bool = true;
 
-    async fn send(&mut self, statements: Vec<Statement>) -> Result<Vec<Option<Json>>, GuardError<Error>> {
-        let asked = statements.len();
-        let statements = self.with_begin(statements);
-        let mut results = send(self.client, self.prepared, &statements).await?;
-        Ok(results.split_off(statements.len() - asked))
+    async fn execute_all(
+        &mut self,
+        mut statements: Vec<Statement>,
+        may_commit: bool,
+    ) -> Result<Vec<Option<Json>>, WriteError<Error>> {
+        let (skipped, asked) = (usize::from(!self.is_open), statements.len());
+        if !self.is_open {
+            statements.insert(0, BEGIN);
+        }
+        // A failed statement aborts the transaction, so the pipelined `COMMIT` then commits nothing.
+        if may_commit {
+            statements.push(COMMIT);
+        }
+        self.is_open = !may_commit;
+
+        let may_have_committed = may_commit && !self.client.is_closed();
+        match send(self.client, self.prepared, &statements).await {
+            Ok(results) => Ok(results.into_iter().skip(skipped).take(asked).collect()),
+            Err(error) => Err(write_error(error, may_have_committed)),
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        !self.is_open
     }
 
     async fn end(mut self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {
         if statements.is_empty() && !self.is_open {
             return Ok(());
         }
-        // A failed statement aborts the transaction, so the pipelined `COMMIT` then commits nothing.
-        let mut statements = self.with_begin(statements);
-        statements.push(COMMIT);
-        let sent = send(self.client, self.prepared, &statements);
-        self.is_open = false;
-        let ended = sent.await.map(drop).map_err(commit_error);
+        let ended = self.execute_all(statements, true).await.map(drop).map_err(|failure| failure.error);
         if let (Err(_), Some(grant)) = (&ended, self.grant.take()) {
             // The caller needs the first error, whether or not this succeeds.
-            Self::on(self.client, self.prepared).raise_marks(&grant).await.ok();
+            self.raise_marks(&grant).await.ok();
         }
         ended
     }

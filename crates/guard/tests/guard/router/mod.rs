@@ -6,5 +6,6 @@ mod marks;
 mod outbox;
 mod routes;
 mod shop;
+mod statements;
 mod telemetry;
 mod transactions;

@@ -1,8 +1,7 @@
 //! What a service publishes about itself: its metrics and its protected tables.
 use super::shop::{PERSON, PRODUCT, Shop, edit, products};
-use crate::cluster::Cluster;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use ringfence_guard::{Realm, Transaction, effects::outbox::OutboxMessage, http::Conflicts};
+use ringfence_guard::http::Conflicts;
 use serde_json::json;
 
 const BODY: &str = r#"{"cents": 7}"#;
@@ -36,22 +35,6 @@ async fn each_rejection_is_counted_once_and_no_label_comes_from_a_request() {
     ];
     assert_eq!(counts, expected);
     assert!(metrics.contains("# HELP ringfence_guard_write_seconds"), "{metrics}");
-}
-
-#[tokio::test]
-async fn the_outbox_is_counted_by_topic_up_to_a_limit() {
-    let shop = Shop::start(products()).await;
-    let realm = Realm { cluster: Cluster::new().id, tenant: "default".parse().unwrap() };
-    let mut transaction = shop.pool.begin().await.unwrap();
-    for (key, topic) in [("a", "receipts"), ("b", "receipts"), ("c", "mail")] {
-        let message =
-            OutboxMessage { key: key.into(), topic: topic.into(), body: String::new(), sender: None };
-        transaction.post(&realm, &message).await.unwrap();
-    }
-
-    for (limit, count) in [(10, 2), (1, 1)] {
-        assert_eq!(transaction.count_waiting(&realm, "receipts", limit).await.unwrap(), count);
-    }
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The single-call fast path has the same outcomes as a multi-call guarded write.
+//! `Prepared::fenced_update` has the same outcomes as a multi-call guarded write.
 use crate::{
     cluster::Cluster,
     conformance::{attempt, wait},
@@ -91,7 +91,7 @@ fn stored_response(row: &Row) -> Result<WriteResponse, GuardError<Error>> {
 }
 
 #[test]
-fn fast_path_rejects_replays_and_records_like_a_regular_write() {
+fn single_call_rejects_replays_and_records_like_a_regular_write() {
     wait(async {
         let mut service = Service::new().await;
         let cluster = Cluster::new();
