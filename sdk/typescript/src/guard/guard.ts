@@ -9,15 +9,17 @@ import type { Verifier } from "./cluster/verifier.js";
 import { type GuardOptions, resolveSettings } from "./common/options.js";
 import type { Rejection } from "./common/rejection.js";
 import type { HandlerResult } from "./common/response.js";
-import { evaluate, inTransaction } from "./database/database.js";
+import { call } from "./database/calls.js";
+import { OLD_SCHEMA, isOldSchema } from "./database/database.js";
 import { checkDatabase } from "./database/setup.js";
+import { callAlone } from "./database/transactions.js";
 import { Accounts } from "./route/accounts.js";
 import { Lookups } from "./route/lookup.js";
 import { markRequests } from "./route/request-marks.js";
 import { UndeclaredRoutes } from "./route/undeclared.js";
 import { Engine } from "./write/engine.js";
 import type { Settings } from "./write/execution.js";
-import { observe } from "./write/records.js";
+import { observation } from "./write/records.js";
 import { type UnknownOperation, listUnknown, resolveUnknown } from "./write/unknown.js";
 
 const MIN_EVICTION_INTERVAL_MS = 1000;
@@ -54,9 +56,9 @@ export class Guard {
     this.#pool = pool;
     // The link enables receipts once it knows that the client has a token.
     this.#settings = resolveSettings(options, true);
-    this.#settings.receiptKey = undefined;
+    this.#settings.hasReceipts = false;
     this.engine = new Engine(pool, this.#settings, (message, cause) =>
-      onError(new Error(`ringfence: ${message}`, { cause })),
+      onError(new Error(`ringfence: ${message}${isOldSchema(cause) ? `; ${OLD_SCHEMA}` : ""}`, { cause })),
     );
     this.link = new Link(this.engine, options, tenant);
     this.accounts = new Accounts(options.agent);
@@ -134,7 +136,7 @@ export class Guard {
   /** Raises the high-water marks of a grant that came with a read, so that older holders are rejected. */
   async observe(grant: string): Promise<void> {
     const claims = await this.verifier.grant(grant);
-    await inTransaction(this.#pool, (db) => observe(db, claims));
+    await callAlone(this.#pool, observation(claims));
   }
 
   /**
@@ -164,25 +166,29 @@ export class Guard {
       Math.max(this.retentionMs, MIN_EVICTION_INTERVAL_MS),
       MAX_EVICTION_INTERVAL_MS,
     );
+    let ranAt = -Infinity;
     while (await sleep(intervalMs, true, { signal, ref: false }).catch(() => false)) {
-      if (!this.link.cluster) continue;
-      await this.retire().catch((error) =>
-        this.engine.report("failed to evict stored responses; retrying", error),
+      // An idle guard runs this only twice: after its last activity, and when the responses of that have expired.
+      const { lastAt } = this.engine.activity;
+      const [now, expiresAt] = [performance.now(), lastAt + this.retentionMs + MIN_EVICTION_INTERVAL_MS];
+      const isDue = ranAt <= lastAt || (ranAt < expiresAt && expiresAt <= now);
+      if (!isDue || !this.link.cluster) continue;
+      await this.retire().then(
+        () => (ranAt = now),
+        (error) => this.engine.report("failed to evict stored responses; retrying", error),
       );
     }
   }
 
   /** Evicts the responses that are past their retention, as the guard does periodically. Returns their number. */
   async retire(): Promise<number> {
-    const values = [
-      this.#realm.cluster,
-      this.tenant,
-      { now_unix_ms: this.#settings.clock?.() },
-      this.retentionMs,
-    ];
-    return inTransaction(this.#pool, (db) =>
-      evaluate(db, "ringfence.retire_before($1, $2, ringfence.now_of($3) - $4)", values),
-    );
+    const maintenance = call("ringfence.maintain", {
+      of_cluster: this.#realm.cluster,
+      of_tenant: this.tenant,
+      retention_ms: this.retentionMs,
+      now_unix_ms: this.#settings.clock?.(),
+    });
+    return callAlone(this.#pool, maintenance);
   }
 
   /** Lists the operations whose outcome is unknown, earliest deadline first, also those of adopted clusters. */

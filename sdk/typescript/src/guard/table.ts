@@ -4,7 +4,7 @@ import { isResourceId } from "../common/names.js";
 import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./write/attempt.js";
 import type { Claim } from "./write/claim.js";
 import { readCommand } from "./route/command.js";
-import { evaluate } from "./database/database.js";
+import { ask, call } from "./database/calls.js";
 import { performEffect } from "./write/effect.js";
 import { checkNotInner } from "./write/inner-routes.js";
 import { beforeHeaders } from "./protection/caching.js";
@@ -277,7 +277,7 @@ export class RouteTable<Context = void> {
   async etag(resource: string, response: ServerResponse, context: Context): Promise<void> {
     if (!response?.req)
       throw new TypeError("`etag` now sets the headers itself; pass the response and the context");
-    const version = await readEtag(this.guard.engine, resource);
+    const version = await readEtag(this.guard.engine, resource, this.positions.begun(response.req));
     const isAgent = () => this.guard.accounts.getsVersion(response.req.headers, context);
     beforeHeaders(response, (status, headers) => addVersion(status, headers, version, isAgent));
   }
@@ -346,13 +346,16 @@ export class RouteTable<Context = void> {
     // The path needs no login, so other callers must not learn the names.
     if (accounts.ofRead(context) === "") return { ...this.discovery(), tables: null };
 
-    const templates =
-      "ARRAY(SELECT DISTINCT family FROM ringfence.protected_tables WHERE number > 0 ORDER BY 1)";
-    const tables = await evaluate<string[]>(engine.pool, templates).catch((error: unknown) => {
+    try {
+      const description = call("ringfence.describe_database", { with_families: true });
+      return {
+        ...this.discovery(),
+        tables: (await ask<{ families: string[] }>(engine.pool, description)).families,
+      };
+    } catch (error) {
       engine.report("failed to list the protected tables", error);
-      return null;
-    });
-    return { ...this.discovery(), tables };
+      return { ...this.discovery(), tables: null };
+    }
   }
 
   /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */

@@ -3,12 +3,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Client } from "../../client.js";
 import { ApiError } from "../../common/errors.js";
 import type { Engine } from "../write/engine.js";
+import { Delivery } from "./delivery.js";
 import type { Realm } from "./fences.js";
 import { Follower } from "./follower.js";
 import type { Keys } from "./keys.js";
-import { deliverReceipts } from "./receipts.js";
 
-const POLL_INTERVAL_MS = 500;
+/** The pause before a retry, and the time for which receipts collect between two batches. */
+const PAUSE_MS = 500;
 const MAX_BACKOFF_MS = 5000;
 const SNAPSHOT_WAIT_MS = 5000;
 const TOKEN_REJECTED =
@@ -46,14 +47,23 @@ export class Background {
   }
 
   sendReceipts(): void {
+    const { activity } = this.engine;
+    const { signal } = this.#stop;
+    const delivery = new Delivery(this.engine, this.client, this.realm, signal);
+    signal.addEventListener("abort", () => activity.wake());
     this.#repeat("send receipts", async () => {
-      const sent = await deliverReceipts(this.engine.pool, this.client, this.realm, this.#stop.signal);
-      if (!sent) await this.#pause(POLL_INTERVAL_MS);
+      const { count } = activity;
+      const backlog = await delivery.sendBatch();
+      if (backlog === "more") return;
+      await this.#pause(PAUSE_MS);
+      // The process that has claimed a receipt may die.
+      if (backlog === "none" && !signal.aborted) await activity.after(count);
     });
   }
 
   /** Resolves after the first message or a short wait. Rejects if the cluster rejects the token until then. */
   followFences(): Promise<void> {
+    this.engine.follower = this.#follower;
     return new Promise((resolve, reject) => {
       void this.#pause(SNAPSHOT_WAIT_MS).then(resolve);
       this.#repeat("store the fences stream in the database", async () => {
@@ -73,7 +83,7 @@ export class Background {
           }
           throw cause;
         }
-        await this.#pause(POLL_INTERVAL_MS);
+        if (!this.#follower.recovery) await this.#pause(PAUSE_MS);
       });
     });
   }
@@ -94,7 +104,7 @@ export class Background {
           if (this.#stop.signal.aborted) return;
           const isRejected = error instanceof ApiError && error.status === 401;
           this.engine.report(isRejected ? TOKEN_REJECTED : `failed to ${purpose}; retrying`, error);
-          await this.#pause(Math.min(POLL_INTERVAL_MS * 2 ** failures++, MAX_BACKOFF_MS));
+          await this.#pause(Math.min(PAUSE_MS * 2 ** failures++, MAX_BACKOFF_MS));
         }
       }
     };

@@ -1,7 +1,8 @@
 /** Storage of the fences stream, so that revoked leases and withdrawn approvals fail before they expire. */
 import type { Pool } from "pg";
 import type { FenceEvent, PolicyChange, Withdrawal } from "../../common/types.js";
-import { DEADLINE_MS, evaluate, inTransaction } from "../database/database.js";
+import { call } from "../database/calls.js";
+import { DEADLINE_MS, callAlone } from "../database/transactions.js";
 import type { Refusal } from "../database/verdict.js";
 import type { Attempt } from "../write/attempt.js";
 import { freezeReason } from "./freezes.js";
@@ -10,8 +11,6 @@ import { freezeReason } from "./freezes.js";
 const RETENTION_MS = 2 * 3_600_000;
 /** Lets a large snapshot meet the deadline. */
 const MAX_BATCH_EVENTS = 2000;
-const IDENTITY =
-  "concat(extract(epoch FROM pg_postmaster_start_time()), '/', 'ringfence.marks'::regclass::oid)";
 
 export interface Realm {
   cluster: string;
@@ -94,23 +93,6 @@ function revokes(event: StreamEvent): boolean {
 }
 
 function storeEvents(pool: Pool, { cluster, tenant }: Realm, events: StreamEvent[]): Promise<string> {
-  const withdrawals = events.filter((event) => "withdrawn" in event);
-  const fences = events.filter((event) => "lease" in event);
-  return inTransaction(
-    pool,
-    async (db) => {
-      // Even without events, this call notices a new timeline.
-      await db.query("SELECT ringfence.learn($1, $2, $3, ringfence.now_of('{}'))", [
-        cluster,
-        tenant,
-        JSON.stringify(fences),
-      ]);
-      if (withdrawals.length > 0) {
-        const values = [cluster, JSON.stringify(withdrawals)];
-        await db.query("SELECT ringfence.withdraw($1, $2, ringfence.now_of('{}'))", values);
-      }
-      return evaluate<string>(db, IDENTITY);
-    },
-    DEADLINE_MS,
-  );
+  const named = { of_cluster: cluster, of_tenant: tenant, events: JSON.stringify(events) };
+  return callAlone(pool, call("ringfence.store_events", named), DEADLINE_MS);
 }

@@ -1,7 +1,8 @@
 /** The owner's steps after a database was restored, or a cluster was recreated. */
 import { logWarning } from "../../common/log.js";
 import { isResourceId } from "../../common/names.js";
-import { evaluate, inTransaction } from "../database/database.js";
+import { ask, call } from "../database/calls.js";
+import { callAlone } from "../database/transactions.js";
 import type { Engine } from "../write/engine.js";
 import type { Realm } from "./fences.js";
 import type { GrantClaims } from "./verifier.js";
@@ -40,8 +41,9 @@ export async function reseed(engine: Engine, grant: GrantClaims, scopes: string[
       "`scopes` must list valid scopes, such as `release/**`; omit it to cover everything",
     );
   }
-  const { previous_fence, version_floor, ...row } = await inTransaction(engine.pool, (db) =>
-    evaluate<ReseedRow>(db, "ringfence.reseed(ringfence.expand_grant($1), $2)", [grant, scopes]),
+  const { previous_fence, version_floor, ...row } = await callAlone<ReseedRow>(
+    engine.pool,
+    call("ringfence.reseed", { claims: JSON.stringify(grant), scopes }),
   );
   const given = `the scopes to reseed (${scopes.join(", ")})`;
   if (row.uncovered > 0) {
@@ -77,11 +79,9 @@ export async function decideCluster(
 }
 
 export async function reportOtherClusters(engine: Engine, { cluster, tenant }: Realm): Promise<void> {
-  const others = await evaluate<UndecidedCluster[]>(engine.pool, "ringfence.undecided_clusters($1, $2)", [
-    cluster,
-    tenant,
-  ]);
-  for (const { cluster: other, records, unresolved } of others) {
+  const description = call("ringfence.describe_database", { of_cluster: cluster, of_tenant: tenant });
+  const { undecided } = await ask<{ undecided: UndecidedCluster[] }>(engine.pool, description);
+  for (const { cluster: other, records, unresolved } of undecided) {
     // A shared database is not a failure, and `onError` may end the process.
     logWarning(
       `ringfence: the database has ${records} records (${unresolved} unresolved) of another cluster, and retries of their ` +

@@ -99,7 +99,7 @@ export class Link {
           "set RINGFENCE_DIR or RINGFENCE_TOKEN, or pass fixed keys as `jwks`",
       );
     }
-    const { follow, receiptKey, keyRefreshMs } = resolveSettings(options, client?.hasToken ?? false);
+    const { follow, hasReceipts, keyRefreshMs } = resolveSettings(options, client?.hasToken ?? false);
     const keys = this.#keys(options.jwks ?? (await client!.jwks({ signal })), client);
     const realm = { cluster: keys.cluster, tenant };
     await reportOtherClusters(engine, realm);
@@ -107,10 +107,10 @@ export class Link {
 
     this.#background = client && new Background(engine, client, keys, realm);
     if (follow) await this.#background?.followFences();
-    if (receiptKey) this.#background?.sendReceipts();
+    if (hasReceipts) this.#background?.sendReceipts();
     this.#background?.refreshKeys(keyRefreshMs);
 
-    engine.settings.receiptKey = receiptKey;
+    engine.settings.hasReceipts = hasReceipts;
     this.#needsSnapshot = follow && options.agent !== undefined;
     this.#verifier = new Verifier(keys, tenant);
   }

@@ -1,78 +1,23 @@
-/** Signed records of decisions. They commit with the write, and reach the audit journal at least once. */
-import { type KeyObject } from "node:crypto";
+/** Records of decisions. They commit with the write, and reach the audit journal at least once. */
 import { sha256 } from "../../common/hash.js";
-import type { ClientBase, Pool } from "pg";
-import type { Client } from "../../client.js";
-import { ApiError } from "../../common/errors.js";
-import type { Attempt } from "../write/attempt.js";
-import type { Step } from "../database/batch.js";
-import { DEADLINE_MS, inTransaction } from "../database/database.js";
-import type { Realm } from "./fences.js";
-import { TokenError, claimsOf, parseToken, signToken } from "./jws.js";
+import { receiptText } from "../common/receipt-text.js";
 import type { Rejection } from "../common/rejection.js";
+import type { Step } from "../database/batch.js";
+import { call } from "../database/calls.js";
+import type { Attempt } from "../write/attempt.js";
+import type { GrantClaims } from "./verifier.js";
 
-const TOPIC = "ringfence/receipts";
-const INVALID_TOPIC = "ringfence/receipts/invalid";
-const TOKEN_TYPE = "ringfence-receipt+jwt";
-const MAX_TEXT_BYTES = 256;
-const MAX_CHANGED_FIELDS = 64;
-const SEND_TIMEOUT_MS = 5000;
-const CLAIM_MS = 2 * SEND_TIMEOUT_MS;
-/**
- * A claim keeps other processes from sending a batch too, without holding a connection. Its expiry is appended
- * to the message's key, which no sender uses.
- */
-const CLAIM = `WITH batch AS MATERIALIZED (
-    SELECT number FROM ringfence.outbox WHERE cluster = $1 AND tenant = $2 AND topic = $3
-      AND coalesce(substring(key FROM ' ([0-9]+)$')::bigint, 0) < (SELECT ringfence.now_of('{}'))
-    ORDER BY number LIMIT 32 FOR UPDATE SKIP LOCKED),
-  claimed AS (
-    UPDATE ringfence.outbox SET key = split_part(key, ' ', 1) || ' ' || (SELECT ringfence.now_of('{}') + ${CLAIM_MS})
-    WHERE number = ANY (ARRAY(TABLE batch)) RETURNING number, body)
-  SELECT number::text AS id, body FROM claimed ORDER BY number`;
-/** An invalid receipt is set aside, or it would block the others forever. */
-const SETTLE = `WITH sent AS (DELETE FROM ringfence.outbox WHERE number = ANY ($1) AND body = ANY ($2))
-  UPDATE ringfence.outbox SET key = split_part(key, ' ', 1),
-    topic = CASE WHEN body = $3 THEN '${INVALID_TOPIC}' ELSE topic END
-  WHERE number = ANY ($1) AND body <> ALL ($2)`;
-const EXACT_CLAIMS = [
-  "stage",
-  "resource",
-  "action",
-  "run",
-  "lease",
-  "fence",
-  "from_state",
-  "to_state",
-  "status",
-  "changes",
-  "change_count",
-  "change_scopes",
-  "conflicts",
-  "writer",
-  "transaction",
-];
-const TEXT_CLAIMS = [
-  "method",
-  "route",
-  "request_id",
-  "fingerprint",
-  "precondition",
-  "provider_reference",
-  "resulting_etag",
-  "error",
-];
+export const UNSIGNED_TOPIC = "ringfence/receipts/2";
 
 export interface Decision {
   stage: "accepted" | "completed" | "replayed" | "rejected";
-  event?: "target.resolve";
   status?: number;
   fromState?: string;
   reference?: string;
   headers?: [string, string][];
   state?: string;
   changed?: string[];
-  /** The claims that list the changed resources, from `ringfence.settle`. */
+  /** The members that list what the handler's commits have changed. */
   written?: object | null;
   /** The `changes` of a 412. */
   conflicts?: unknown;
@@ -81,10 +26,15 @@ export interface Decision {
 
 /** The operation that a receipt describes. A stored record has only the required members. */
 export type Subject = Pick<Attempt, "grant" | "key" | "resource" | "action" | "fingerprint"> &
-  Partial<Attempt> & {
-    /** The cluster that gets the receipt. Default: that of the grant. */
-    journal?: string;
-  };
+  Partial<Attempt>;
+
+/** The decision about a write that may have had an effect. */
+export const UNKNOWN: Decision = {
+  stage: "accepted",
+  state: "unknown",
+  status: 409,
+  error: "outcome_unknown",
+};
 
 export function rejected(rejection: Rejection | undefined): Decision {
   const { status = 500, code: error = "internal", members } = rejection ?? {};
@@ -92,112 +42,38 @@ export function rejected(rejection: Rejection | undefined): Decision {
   return { stage: "rejected", status, error, conflicts };
 }
 
-/** Adds a receipt to the outbox, in the format of the Rust guard. Does nothing without a key. */
-export async function queueReceipt(
-  db: ClientBase,
-  key: KeyObject | undefined,
-  attempt: Subject,
-  decision: Decision,
-): Promise<void> {
-  if (!key) return;
-  const [sql, values] = receiptStep(key, attempt, decision);
-  await db.query(sql, values);
-}
-
-/** Returns the statement of {@link queueReceipt}. */
-export function receiptStep(key: KeyObject, attempt: Subject, decision: Decision): Step {
-  const { grant, expected } = attempt;
-  const claims = {
-    at: new Date().toISOString(),
-    tenant: grant.tenant,
-    principal: grant.principal,
-    run: grant.sub,
-    request_id: attempt.requestId,
+/** Returns the body of `POST /v1/audit`. The database adds the changes of a write that it has just checked. */
+export function receiptOf(subject: Subject, decision: Decision): string {
+  const { grant, expected } = subject;
+  return JSON.stringify({
     stage: decision.stage,
-    event: decision.event ?? "target.write",
-    resource: attempt.resource,
-    action: attempt.action,
-    method: attempt.method,
-    route: attempt.route,
+    resource: subject.resource,
+    action: subject.action,
+    run: grant.sub,
     lease: grant.lease,
     fence: grant.fence,
-    approval: attempt.approval?.operation,
-    key_hash: `sha256:${sha256(attempt.key)}`,
-    fingerprint: attempt.fingerprint,
+    operation: subject.approval?.operation,
+    idempotency_key: `sha256:${sha256(subject.key)}`,
+    fingerprint: receiptText(subject.fingerprint),
+    method: subject.method,
+    route: receiptText(subject.route),
+    request_id: receiptText(subject.requestId),
+    precondition: receiptText(expected && (expected.etag ?? "If-None-Match: *")),
     from_state: decision.fromState,
     to_state: decision.state,
-    precondition: expected && (expected.etag ?? "If-None-Match: *"),
-    changed_fields: decision.changed ?? [],
-    provider_reference: decision.reference,
     status: decision.status,
-    error: decision.error,
-    resulting_etag: new Map(decision.headers).get("etag"),
-    key_warning: attempt.keyWarning,
-  };
-  const withNulls = Object.fromEntries(Object.entries(claims).map(([name, value]) => [name, value ?? null]));
-  const body = signToken(
-    TOKEN_TYPE,
-    { ...withNulls, ...decision.written, conflicts: decision.conflicts },
-    key,
-  );
-  const values = [attempt.journal ?? grant.iss, grant.tenant, TOPIC, sha256(body).slice(0, 32), body];
-  return [
-    "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body) VALUES ($1, $2, $3, $4, $5)",
-    values,
-  ];
+    error: receiptText(decision.error),
+    changed_fields: decision.changed?.map((field) => receiptText(field) ?? "") ?? [],
+    provider_reference: receiptText(decision.reference),
+    resulting_etag: receiptText(decision.headers?.findLast(([name]) => name === "etag")?.[1]),
+    conflicts: decision.conflicts ?? undefined,
+    ...decision.written,
+  });
 }
 
-/** Sends a batch, and returns whether there was one. */
-export async function deliverReceipts(
-  pool: Pool,
-  client: Client,
-  realm: Realm,
-  signal: AbortSignal,
-): Promise<boolean> {
-  const query = (sql: string, values: unknown[]) =>
-    inTransaction(pool, (db) => db.query<{ id: string; body: string }>(sql, values), DEADLINE_MS);
-  const { rows } = await query(CLAIM, [realm.cluster, realm.tenant, TOPIC]);
-  if (rows.length === 0) return false;
-  const lastStart = performance.now() + CLAIM_MS - SEND_TIMEOUT_MS;
-  // These are bodies, because a number can belong to another message after a failover.
-  const sent: string[] = [];
-  let invalid: string | undefined;
-  try {
-    for (const { body } of rows) {
-      if (performance.now() > lastStart) break;
-      await client.request("POST", "/v1/audit", {
-        body: forCluster(body),
-        signal,
-        timeoutMs: SEND_TIMEOUT_MS,
-      });
-      sent.push(body);
-    }
-  } catch (error) {
-    if (isInvalid(error)) invalid = rows[sent.length]?.body;
-    throw error;
-  } finally {
-    await query(SETTLE, [rows.map(({ id }) => id), sent, invalid]);
-  }
-  return true;
-}
-
-function isInvalid(error: unknown): boolean {
-  return error instanceof TokenError || (error instanceof ApiError && [400, 413].includes(error.status ?? 0));
-}
-
-function forCluster(signed: string): object {
-  const claims = claimsOf(parseToken(TOKEN_TYPE, signed));
-  const receipt: Record<string, unknown> = {
-    operation: claims.approval ?? undefined,
-    idempotency_key: claims.key_hash ?? undefined,
-    changed_fields: (claims.changed_fields as unknown[]).slice(0, MAX_CHANGED_FIELDS).map(shorten),
-  };
-  for (const name of EXACT_CLAIMS) receipt[name] = claims[name] ?? undefined;
-  for (const name of TEXT_CLAIMS) receipt[name] = claims[name] ? shorten(claims[name]) : undefined;
-  return receipt;
-}
-
-function shorten(value: unknown): string {
-  const line = String(value).replace(/\p{Control}/gu, " ");
-  return line.slice(0, new TextEncoder().encodeInto(line, new Uint8Array(MAX_TEXT_BYTES)).read);
+/** Returns the statement that queues a receipt which ends no write. Without a receipt, there is none. */
+export function postReceipt({ iss, tenant }: GrantClaims, receipt: string | undefined): Step[] {
+  if (!receipt) return [];
+  const message = { topics: [UNSIGNED_TOPIC], keys: [""], bodies: [receipt] };
+  return [call("ringfence.post_messages", { of_cluster: iss, of_tenant: tenant, ...message })];
 }

@@ -1,5 +1,5 @@
 /** The guard's configuration. */
-import { type KeyObject, generateKeyPairSync } from "node:crypto";
+import type { KeyObject } from "node:crypto";
 import type { ClientBase, Pool } from "pg";
 import type { Client } from "../../client.js";
 import { MAX_TIMER_MS } from "../../common/time.js";
@@ -38,7 +38,7 @@ export interface GuardOptions extends Partial<RecordSettings> {
   follow?: boolean;
   /** Records receipts and sends them to the audit journal. Default: true if the client has a token. */
   receipts?: boolean;
-  /** The Ed25519 private key that signs receipts. Default: a new key at each start. */
+  /** Has no effect. The guard's token authenticates its receipts, and the audit journal keeps no signature of theirs. */
   receiptKey?: KeyObject;
   /** The interval at which the cluster's keys are fetched again. Default: one minute. */
   keyRefreshMs?: number;
@@ -76,7 +76,7 @@ export function resolveSettings(
     leewayMs = 5000,
     keyRefreshMs = 60_000,
   } = options;
-  const { follow = hasToken, receipts = hasToken, receiptKey, clock, prepare } = options;
+  const { follow = hasToken, receipts = hasToken, clock, prepare } = options;
   if ("redirect" in options) {
     throw new TypeError("`redirect` was removed; drop it, and take each handler's database from `guard.db`");
   }
@@ -94,12 +94,6 @@ export function resolveSettings(
   if ((follow || receipts) && !hasToken) {
     throw new TypeError("`follow` and `receipts` need a client with a `target` token; set RINGFENCE_TOKEN");
   }
-  if (receiptKey && (receiptKey.type !== "private" || receiptKey.asymmetricKeyType !== "ed25519")) {
-    throw new TypeError(
-      "`receiptKey` must be an Ed25519 private key; load it with `crypto.createPrivateKey`",
-    );
-  }
-  const key = receipts ? (receiptKey ?? generateKeyPairSync("ed25519").privateKey) : undefined;
   return {
     retentionMs,
     maxResponseBytes,
@@ -108,7 +102,7 @@ export function resolveSettings(
     follow,
     clock,
     prepare,
-    receiptKey: key,
+    hasReceipts: receipts,
   };
 }
 

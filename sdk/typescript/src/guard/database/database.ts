@@ -1,9 +1,8 @@
-/** Transactions and error classes of `pg`. */
-import type { ClientBase, Pool, PoolClient } from "pg";
+/** The pools and the error classes of `pg`. */
+import type { ClientBase, Pool } from "pg";
 import { parseJson } from "../../transport/wire.js";
 import { Rejection } from "../common/rejection.js";
 import type { Attempt } from "../write/attempt.js";
-import { Batch, type Step } from "./batch.js";
 import { type Refusal, rejectionFor } from "./verdict.js";
 
 /** Runs `work` in a `READ COMMITTED` transaction. Resolves after the commit, or rolls back and rejects. */
@@ -23,7 +22,7 @@ interface WrappedError {
 
 /** Lock timeout, deadlock, serialization failure and statement timeout. */
 const BUSY_STATES = ["55P03", "40P01", "40001", "57014"];
-/** The server's functions that report a lock timeout, and the `RAISE` in `ringfence.yield_to_people`. */
+/** The server's functions that report a lock timeout, and the `RAISE` with which a write yields to people. */
 const YIELDING_ROUTINES = ["ProcessInterrupts", "exec_stmt_raise"];
 /** A failed connection, a lack of resources, a shutdown, a standby, or a database that is being restored. */
 const OUTAGE_STATES = /^(08|53|57P|25006|25P03|55000|3D000|ECONN|ETIMEDOUT|E(HOST|NET)UNREACH)/;
@@ -31,33 +30,12 @@ const OUTAGE_STATES = /^(08|53|57P|25006|25P03|55000|3D000|ECONN|ETIMEDOUT|E(HOS
 const OUTAGE_MESSAGES =
   /^(Connection terminated|timeout (exceeded|expired)|Query read timeout)|is not queryable$/;
 
-/** The time for a transaction that runs no code of the application. */
-export const DEADLINE_MS = 5000;
-/** A pooler queues `BEGIN` while its own connections are in use. */
-const BEGIN_DEADLINE_MS = 10_000;
+export const OLD_SCHEMA =
+  "the database's `ringfence` schema is too old for this guard; the service's owner must call `await migrate(pool)`";
 
-class DeadlineExceeded extends Error {}
-
-const lockHolders = new WeakSet<ClientBase>();
-
-/** Makes {@link inTransaction} release the session's advisory locks before the connection returns to its pool. */
-export function unlockAfterTransaction(db: ClientBase): void {
-  lockHolders.add(db);
-}
-
-/** Lets the work of {@link inTransaction} send the commit together with its last statements. */
-export class Commit {
-  #batch: Batch | undefined;
-
-  /** Once this is true, the transaction may have ended, and no further statement may be sent. */
-  get mayHaveRun(): boolean {
-    return this.#batch?.mayHaveEnded ?? false;
-  }
-
-  /** In a failed transaction, the first step fails, so that `COMMIT` cannot silently roll back. */
-  after(db: ClientBase, steps: Step[]): Promise<unknown> {
-    this.#batch = new Batch([...steps, ["COMMIT"]]);
-    return this.#batch.run(db);
+export class DeadlineExceeded extends Error {
+  constructor(deadlineMs: number) {
+    super(`the database or its pool did not respond in ${deadlineMs} ms`);
   }
 }
 
@@ -76,68 +54,6 @@ export async function checkPool(pool: Pool): Promise<void> {
 
 function hasMethods(value: unknown, ...names: string[]): boolean {
   return names.every((name) => typeof (value as Record<string, unknown> | undefined)?.[name] === "function");
-}
-
-/** `deadlineMs` limits both the wait for a connection and the transaction. A silent connection is closed. */
-export async function inTransaction<T>(
-  pool: Pool,
-  work: (db: ClientBase, commit: Commit) => Promise<T>,
-  deadlineMs?: number,
-): Promise<T> {
-  const db = await connect(pool, deadlineMs);
-  let broken = false;
-  // A handler may never return, so a broken connection leaves the pool at once.
-  const onError = () => {
-    if (!broken) db.release(true);
-    broken = true;
-  };
-  // The pool does not listen to a client that is checked out, and an unhandled event ends the process.
-  db.on("error", onError);
-  try {
-    return await within(deadlineMs, commit(db, work));
-  } catch (error) {
-    // A connection to a former primary still works, but can never write again.
-    if (isOutage(error)) onError();
-    else await within(DEADLINE_MS, db.query("ROLLBACK")).catch(onError);
-    throw error;
-  } finally {
-    if (lockHolders.delete(db) && !broken) {
-      await within(DEADLINE_MS, db.query("SELECT pg_advisory_unlock_all()")).catch(onError);
-    }
-    if (!broken) db.release(false);
-    db.off("error", onError);
-  }
-}
-
-async function commit<T>(db: ClientBase, work: (db: ClientBase, commit: Commit) => Promise<T>): Promise<T> {
-  await within(BEGIN_DEADLINE_MS, db.query("BEGIN ISOLATION LEVEL READ COMMITTED"));
-  const early = new Commit();
-  const result = await work(db, early);
-  if (early.mayHaveRun) return result;
-  const { command } = await db.query("COMMIT");
-  if (command !== "COMMIT") throw new Error("the transaction was rolled back because a statement failed");
-  return result;
-}
-
-async function connect(pool: Pool, deadlineMs: number | undefined): Promise<PoolClient> {
-  const connecting = pool.connect();
-  try {
-    return await within(deadlineMs, connecting);
-  } catch (error) {
-    // A request cannot leave the pool's queue.
-    connecting.then((db) => db.release()).catch(() => undefined);
-    throw error;
-  }
-}
-
-function within<T>(deadlineMs: number | undefined, call: Promise<T>): Promise<T> {
-  if (deadlineMs === undefined) return call;
-  return new Promise((resolve, reject) => {
-    const expire = () =>
-      reject(new DeadlineExceeded(`the database or its pool did not respond in ${deadlineMs} ms`));
-    const timer = setTimeout(expire, deadlineMs);
-    call.finally(() => clearTimeout(timer)).then(resolve, reject);
-  });
 }
 
 /** Evaluates an SQL expression, independently of the application's type parsers. */
@@ -171,6 +87,13 @@ export function isFailedNowait(error: unknown): boolean {
 /** Returns whether the guard's schema has raised an error about its setup, such as a table that it cannot check. */
 export function isSetupError(error: unknown): error is Error {
   return sqlState(error) === "RF500";
+}
+
+/** Returns whether a function of the guard is missing. A restore can bring an old schema back after the check at startup. */
+export function isOldSchema(error: unknown): boolean {
+  return (
+    /^(42883|3F000)$/.test(sqlState(error)) && /\bringfence\b/.test((error as WrappedError).message ?? "")
+  );
 }
 
 /** Returns whether the triggers have rejected an agent's change outside its guarded write. */

@@ -1,7 +1,8 @@
 /** Migrations of the `ringfence` schema. The files and the lock are those of the Rust and Python guards. */
 import type { ClientBase, Pool } from "pg";
-import { checkPool, evaluate, inTransaction } from "./database.js";
+import { checkPool, evaluate } from "./database.js";
 import { SCRIPTS } from "./scripts.js";
+import { inTransaction } from "./transactions.js";
 
 /** A step raises the schema version only if older guards cannot use its result. */
 const MAX_SCHEMA_VERSION = 5;

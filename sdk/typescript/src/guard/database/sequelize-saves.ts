@@ -4,10 +4,10 @@
  */
 import { debugGuard } from "../common/diagnostics.js";
 
-/** An update of an unprotected table would check nothing, and the guard would reject it. */
-const IS_CHECKED = `SELECT current_setting('ringfence.checks_positions', true) = 'on' AND EXISTS (
-  SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = to_regclass($1) AND starts_with(tgname, 'ringfence_record')
-) AS "isChecked"`;
+/** A connection of the guard. */
+interface Checker {
+  checksRows(table: string): Promise<boolean>;
+}
 
 interface Options {
   fields?: string[];
@@ -29,7 +29,6 @@ interface Model {
   getTableName(): unknown;
   sequelize: {
     Sequelize: Library;
-    query(sql: string, options: object): Promise<{ isChecked: boolean | null }>;
     getQueryInterface(): {
       queryGenerator: { quoteTable(table: unknown): string };
       bulkUpdate(table: unknown, values: object, where: object, options: object): Promise<unknown>;
@@ -74,10 +73,11 @@ async function updateToItself(instance: Instance, transaction: Options["transact
 
   const { sequelize } = model;
   const [queries, table] = [sequelize.getQueryInterface(), model.getTableName()];
-  const bind = [queries.queryGenerator.quoteTable(table)];
-  if (!(await sequelize.query(IS_CHECKED, { bind, transaction, plain: true })).isChecked) return;
+  const name = queries.queryGenerator.quoteTable(table);
+  // An update of an unprotected table would check nothing, and the guard would reject it.
+  if (!(await (transaction!.connection as Checker).checksRows(name))) return;
 
-  debugGuard("updating a row of %s to its own values", bind[0]);
+  debugGuard("updating a row of %s to its own values", name);
   const values = { [column]: sequelize.Sequelize.col(column) };
   await queries.bulkUpdate(table, values, instance.where(), { transaction });
 }

@@ -6,6 +6,7 @@ import type { Pool, PoolClient } from "pg";
 import type { Send } from "./queries.js";
 import type { Binding } from "./request-databases.js";
 import { type Library, checkEqualSaves } from "./sequelize-saves.js";
+import type { SessionClient } from "./session.js";
 
 type Hook = (transaction: Transaction) => unknown;
 type Work = (transaction: Transaction) => unknown;
@@ -124,6 +125,12 @@ class Connection {
     // Sequelize sends its own COMMIT after ours, or a ROLLBACK if that has failed.
     const error = /^(COMMIT|ROLLBACK);$/.test(text) ? null : new Error(HAS_ENDED);
     return process.nextTick(rest.at(-1) as Send, error, { rows: [] });
+  }
+
+  /** A task that outlives its handler has a client without that method. */
+  async checksRows(table: string): Promise<boolean> {
+    if (this.#hasEnded) throw new Error(HAS_ENDED);
+    return (this.client as Partial<SessionClient>).checksRows?.(table) ?? false;
   }
 
   async commit(): Promise<void> {

@@ -3,21 +3,25 @@ import type { ClientBase, PoolClient, QueryResult } from "pg";
 import { override } from "../common/held.js";
 import type { Rejection } from "../common/rejection.js";
 import type { Attempt } from "../write/attempt.js";
-import { Autocommit, CHECK_CHANGES, asRole, mentionsUnlock } from "./autocommit.js";
+import { Autocommit, CHECK_CHANGES, mentionsUnlock } from "./autocommit.js";
+import { literal } from "./calls.js";
 import { CommitGroup } from "./commit-group.js";
-import {
-  asRejection,
-  isFailedNowait,
-  isServerError,
-  isSetupError,
-  raisedRefusal,
-  unlockAfterTransaction,
-} from "./database.js";
+import { asRejection, isFailedNowait, isServerError, isSetupError, raisedRefusal } from "./database.js";
 import { Listeners, unnamed } from "./leftovers.js";
 import { keepContext, withMark } from "./marks.js";
 import { overlay } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
-import { type Control, controlOf, endsTransaction, hasNestedWrite } from "./statements.js";
+import { asRole } from "./roles.js";
+import {
+  type Control,
+  controlOf,
+  endsTransaction,
+  hasNestedWrite,
+  isPlainStatement,
+  isPlainWrite,
+} from "./statements.js";
+import { canSurround } from "./surrounded.js";
+import { unlockAfterTransaction } from "./transactions.js";
 
 /** Makes a handler's changes durable, and continues its write in a new transaction. */
 export interface Committer {
@@ -28,6 +32,12 @@ export interface Committer {
 /** With `savepoint`, a handler's commit is durable only with the guard's. With `forbidden`, it fails the write. */
 export type Commits = Committer | "savepoint" | "forbidden";
 
+/** A client of a handler. */
+export interface SessionClient extends PoolClient {
+  /** Returns whether an update of a table that keeps its values is checked against the read positions. */
+  checksRows(table: string): Promise<boolean>;
+}
+
 type Method = (...parameters: unknown[]) => unknown;
 
 const COMPARING = ["UPDATE", "DELETE", "MERGE"];
@@ -35,9 +45,9 @@ const WRITING = [...COMPARING, "INSERT", "COPY", "TRUNCATE"];
 const FAILED_TRANSACTION = "25P02";
 const SAVEPOINT = "SAVEPOINT ringfence_nested";
 /** `SET LOCAL ROLE` outlives the release of its savepoint. */
-const SAVE_ROLE = "SELECT set_config('ringfence.nested_role', current_setting('role'), true)";
-const RESTORE_ROLE = `SELECT set_config('role', current_setting('ringfence.nested_role'), true)
-  WHERE current_setting('ringfence.nested_role') NOT IN ('', current_setting('role'))`;
+const SAVE_ROLE = "SELECT set_config('ringfence_handler.nested_role', current_setting('role'), true)";
+const RESTORE_ROLE = `SELECT set_config('role', current_setting('ringfence_handler.nested_role'), true)
+  WHERE current_setting('ringfence_handler.nested_role') NOT IN ('', current_setting('role'))`;
 const HAS_ENDED = "the guarded write has ended; await every query in the handler";
 const ENDS_TRANSACTION =
   "the handler tried to end the guard's transaction; return to commit the write, or throw to roll it back";
@@ -93,10 +103,17 @@ export class Session {
     private readonly role: () => string,
     private readonly attempt: Attempt,
     private readonly commits: Commits,
+    /** A savepoint that directly precedes the handler. */
+    savepoint?: string,
   ) {
     this.#listeners = new Listeners(db);
-    this.#autocommit = new Autocommit((sql) => this.send(sql), role);
+    this.#autocommit = new Autocommit((sql) => this.send(sql), role, savepoint);
     this.#expectsAutocommit = this.#isOrdinary = attempt.protection === true;
+  }
+
+  /** Whether the handler's statements have certainly left the connection with the guard's role. */
+  get hasGuardRole(): boolean {
+    return this.#autocommit.hasGuardRole;
   }
 
   get hasWaitingCommit(): boolean {
@@ -116,7 +133,16 @@ export class Session {
       end: () => {
         throw this.fail(ENDS_TRANSACTION);
       },
+      checksRows: (table: string) => this.#checksRows(owner, table),
     });
+  }
+
+  async #checksRows(owner: object, table: string): Promise<boolean> {
+    while (this.#committing) await this.#committing;
+    this.#admit(owner, undefined);
+    const question = `SELECT WHERE ringfence.inspect_write('checks_rows', relation => ${literal(table)}) = 'true'`;
+    const results = (await this.#sendControl(asRole(this.role(), question).join("; "))) as QueryResult[];
+    return results[1]!.rowCount === 1;
   }
 
   /** Keeps the underlying client from ending the transaction, because a helper can pass it to the handler. */
@@ -163,6 +189,7 @@ export class Session {
   /** A task that outlives the handler, as in a failed `Promise.all`, must not write after the rollback. */
   async end(): Promise<void> {
     this.#ended = true;
+    this.#autocommit.end();
     this.#restoreClient?.();
     this.#listeners.end();
     this.#endGroup(() => Promise.reject(this.fail(COMMIT_WAITS)));
@@ -221,21 +248,29 @@ export class Session {
     if (control === "commit") return this.#commit(owner);
     if (control === "rollback") return this.#rollBack(owner);
 
-    const result = (await this.#sendStatement(owner, query, [values])) as QueryResult | QueryResult[];
-    const results = [result].flat();
+    return this.#runStatement(owner, query, values);
+  }
+
+  async #runStatement(owner: object, query: Query, values: unknown): Promise<unknown> {
+    const sql = textOf(query);
+    const isTogether = isPlainStatement(sql) && canSurround(this.db, query, values);
+    const isChecked = isTogether && this.#autocommits(owner) && isPlainWrite(sql);
+    const result = await (isTogether
+      ? this.#sendTogether(owner, query, values, isChecked)
+      : this.#sendStatement(owner, query, [values]));
+
+    const results = (Array.isArray(result) ? result : [result]) as QueryResult[];
     this.hasRead ||= results.some(({ fields, command }) => fields.length > 0 || COMPARING.includes(command));
     const isWrite = results.some(({ command }) => WRITING.includes(command));
     this.#hasAutocommitted ||= this.#autocommits(owner);
     // A read never raises the rejection, because it may have taken a lock that the handler must release.
-    if (this.#autocommits(owner) && (isWrite || hasNestedWrite(textOf(query)))) await this.#commitStatement();
-    return result;
-  }
+    if (!this.#autocommits(owner) || !(isWrite || hasNestedWrite(sql))) return result;
 
-  async #commitStatement(): Promise<void> {
     this.#autocommit.noteCommit();
     this.checkRejection();
     // After the end, the connection may already serve another request.
-    if (!this.#ended) await this.#autocommit.checkStatement();
+    if (!isChecked && !this.#ended) await this.#autocommit.checkStatement();
+    return result;
   }
 
   #autocommits(owner: object): boolean {
@@ -244,9 +279,16 @@ export class Session {
 
   #sendStatement(owner: object, query: Query, rest: unknown[]): unknown {
     const undo = this.#autocommit.precede(textOf(query), this.#autocommits(owner));
-    // After the end, the connection may already serve another request.
-    const onError = () => (this.#ended ? undefined : undo?.());
-    return watchingErrors([query, ...rest], (config, ...more) => this.send(config as Query, more), onError);
+    return watchingErrors([query, ...rest], (config, ...more) => this.send(config as Query, more), undo);
+  }
+
+  /** Sends a statement in one round trip with those that the guard needs before and after it. */
+  #sendTogether(owner: object, query: Query, values: unknown, isChecked: boolean): Promise<unknown> {
+    return this.#autocommit.surround(textOf(query), this.#autocommits(owner), isChecked, (surrounded) =>
+      surrounded
+        ? (this.#watch([query], () => surrounded.send(this.db, query, values)) as Promise<unknown>)
+        : this.send(query, [values]),
+    );
   }
 
   #sendControl(sql: string): Promise<unknown> {
@@ -332,7 +374,7 @@ export class Session {
   }
 
   async #release(owner: object): Promise<QueryResult> {
-    const check = asRole(this.role(), CHECK_CHANGES);
+    const check = asRole(this.role(), CHECK_CHANGES).join("; ");
     if (this.#open.size > 0) {
       await this.#sendControl(check);
       return tagged("COMMIT");

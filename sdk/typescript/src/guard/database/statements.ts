@@ -16,6 +16,7 @@ const TOKEN = new RegExp(
   "gi",
 );
 const MAX_WORDS = 10;
+const PLAIN = /^(select|values|table|with|insert|update|delete|merge)\b/;
 const WITH = /\bwith\b/i;
 const WRITE = /^(delete|insert|merge|update)$/i;
 const ENDING = /^(commit|end|abort|prepare transaction|rollback(?!( work| transaction)? to ))\b/;
@@ -53,6 +54,17 @@ export function usesSavepoints(sql: string): boolean {
   return openings(sql).some((words) => /^(savepoint|release|rollback)\b/.test(words));
 }
 
+/** Returns whether a query is one statement that reads or writes rows. Any other may need the simple protocol. */
+export function isPlainStatement(sql: string): boolean {
+  const [first = "", second] = openings(sql);
+  return second === undefined && PLAIN.test(first);
+}
+
+/** Returns whether a plain statement writes rows, other than through a function. */
+export function isPlainWrite(sql: string): boolean {
+  return WRITE.test(openings(sql)[0]!.split(" ", 1)[0]!) || hasNestedWrite(sql);
+}
+
 /** Returns whether a query has a write in a `WITH` clause, which its command tag does not show. */
 export function hasNestedWrite(sql: string): boolean {
   if (!WITH.test(sql)) return false;
@@ -77,14 +89,16 @@ export function isSettingCall(sql: string): boolean {
   return SETTING_CALL.test(sql);
 }
 
+/** A session asks several questions about each query. */
+let last = { sql: "", openings: [] as string[] };
+
 /** Returns the first words of each statement in lowercase, without comments. */
 function openings(sql: string): string[] {
-  return firstWords(sql).map((words) =>
-    words
-      .map(([word]) => word)
-      .join(" ")
-      .toLowerCase(),
-  );
+  if (sql !== last.sql) {
+    const join = (words: RegExpExecArray[]) => words.map(([word]) => word).join(" ");
+    last = { sql, openings: firstWords(sql).map((words) => join(words).toLowerCase()) };
+  }
+  return last.openings;
 }
 
 function firstWords(sql: string, limit = MAX_WORDS): RegExpExecArray[][] {

@@ -1,4 +1,4 @@
-/** The results of `ringfence.judge`, and the messages for its refusals. */
+/** The results of `ringfence.begin_write`, and the messages for its refusals. */
 import { CODES, type RejectionCode } from "../common/codes.js";
 import { Rejection } from "../common/rejection.js";
 import type { Attempt } from "../write/attempt.js";
@@ -14,8 +14,6 @@ export interface Permit {
   /** Whether the database notes the changed rows, and decides after the handler whether they need approval. */
   summary?: true;
   version_floor?: number;
-  /** Whether the record is still to be inserted. */
-  record_deferred?: true;
   /** Whether any table is protected. */
   tracked?: true;
   /** Whether the resource belongs to a protected table, and its version has been compared. */
@@ -59,8 +57,6 @@ export interface Refusal {
   detail?: string;
   /** Whether the resource has changed while the handler changed no protected row in the guard's transaction. */
   wrote_nothing?: true;
-  /** Whether the caller has named the command as denied, so that it needs no summary. */
-  skips_dry_run?: true;
   /** The next four members come from the end of a write with a summary. */
   summary?: object;
   covers?: string[];
@@ -101,21 +97,6 @@ export function checkProtection(permit: Permit, attempt: Attempt): void {
   throw new Error(
     `no protected table has the resource ${resource}; call \`ringfence.protect\` with the route's template`,
   );
-}
-
-/** An older schema ignores `summary`. It can return after the check at startup, with a restored database. */
-export function checkSummarySupport(verdict: Verdict, attempt: Attempt): void {
-  const isIgnored =
-    verdict.verdict === "permitted"
-      ? !verdict.summary
-      : verdict.verdict === "refused" && verdict.error === "approval_required" && !verdict.skips_dry_run;
-  if (attempt.summary && isIgnored) {
-    throw new Rejection(
-      "internal",
-      "the route has `summary`, which the database's `ringfence` schema is too old for; the service's owner " +
-        "must call `await migrate(pool)`",
-    );
-  }
 }
 
 /** Returns whether the caller must read the listed resources, which sending a version would not replace. */

@@ -58,7 +58,7 @@ export function tagReads(
       table.guard.engine.warnOnce(NOT_OUTERMOST);
       return serve();
     }
-    void readEtag(table.guard.engine, resource).then((version) => {
+    void readEtag(table.guard.engine, resource, table.positions.begin(req, req)).then((version) => {
       addOnSuccess(res, version, () => table.guard.accounts.getsVersion(req.headers, req));
       serve();
     });

@@ -37,7 +37,7 @@ export function carryPositions(root: FastifyInstance, positions: ReadPositions):
 
 export function tagReads(
   app: FastifyInstance,
-  table: Pick<RouteTable, "guard" | "addRead">,
+  table: Pick<RouteTable, "guard" | "addRead" | "positions">,
   path: string,
   template: string | null,
   options: ReadOptions,
@@ -47,7 +47,7 @@ export function tagReads(
   const read = async (request: FastifyRequest, reply: FastifyReply) => {
     const resource = resourceOf(request.method, request.url);
     if (!resource) return;
-    const version = await readEtag(engine, resource);
+    const version = await readEtag(engine, resource, table.positions.begin(request, request));
     const isAgent = () => accounts.getsVersion(request.headers, request);
     beforeHeaders(reply.raw, (status, headers) => addVersion(status, headers, version, isAgent));
   };

@@ -4,12 +4,13 @@ import { changeHeaders } from "../protection/caching.js";
 import { addVersion, readEtag } from "../protection/etags.js";
 import type { ReadOptions } from "../route/position-options.js";
 import type { RouteTable } from "../table.js";
+import { headOf, markedOf } from "./positions.js";
 import { contextOf } from "./undeclared.js";
 
 /** Wraps `fetch`, because middleware that was added earlier may load the row. */
 export function tagReads<E extends Env>(
   app: Hono<E>,
-  table: Pick<RouteTable, "guard" | "addRead">,
+  table: Pick<RouteTable, "guard" | "addRead" | "positions">,
   path: string,
   template: string | null,
   options: ReadOptions,
@@ -21,10 +22,13 @@ export function tagReads<E extends Env>(
     if (!resource) return fetch(request, ...rest);
 
     const { engine, accounts } = table.guard;
-    const isAgent = () => accounts.getsVersion(Object.fromEntries(request.headers), contextOf(request));
-    return readEtag(engine, resource).then(async (version) => {
-      const response = await fetch(request, ...rest);
-      return changeHeaders(response, (headers) => addVersion(response.status, headers, version, isAgent));
-    });
+    const head = headOf(request);
+    const isAgent = () => accounts.getsVersion(head.headers, contextOf(request));
+    return readEtag(engine, resource, table.positions.begin(head, markedOf(request, rest[0]))).then(
+      async (version) => {
+        const response = await fetch(request, ...rest);
+        return changeHeaders(response, (headers) => addVersion(response.status, headers, version, isAgent));
+      },
+    );
   };
 }

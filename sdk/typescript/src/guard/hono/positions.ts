@@ -20,18 +20,26 @@ export function carryPositions<E extends Env>(app: Hono<E>, positions: ReadPosit
     const serve = () => fetch(request, ...rest);
     if (!positions.isUsed || arrived.has(request)) return serve();
 
-    const head = { method: request.method, url: request.url, headers: Object.fromEntries(request.headers) };
+    const head = headOf(request);
     const isWanted = positions.isWanted(head);
     if (!isWanted && !isRead(head.method)) return serve();
 
     arrived.add(request);
-    // The server of Node.js has given its own request the mark.
-    const marked = (rest[0] as { incoming?: object } | undefined)?.incoming ?? request;
+    const marked = markedOf(request, rest[0]);
     const response = isWanted ? withPosition(positions, head, marked, serve) : (async () => serve())();
     return response
       .then((original) => (isRead(head.method) ? withVary(original) : original))
       .finally(() => arrived.delete(request));
   };
+}
+
+export function headOf({ method, url, headers }: Request): RequestHead {
+  return { method, url, headers: Object.fromEntries(headers) };
+}
+
+/** The server of Node.js has given its own request the mark. */
+export function markedOf(request: Request, env: unknown): object {
+  return (env as { incoming?: object } | undefined)?.incoming ?? request;
 }
 
 async function withPosition(

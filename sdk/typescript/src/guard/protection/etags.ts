@@ -1,15 +1,23 @@
 /** The versions of protected resources in the responses to reads. */
 import { unescape } from "node:querystring";
 import { RESOURCE_HEADER } from "../common/replays.js";
-import { evaluate } from "../database/database.js";
 import { pathOf, patternOf, validResourceOf, wrongPath } from "../route/route.js";
 import type { Engine } from "../write/engine.js";
 import { type ResponseHeaders, addVary, forbidStoring } from "./caching.js";
+import { type DirectRead, readVersion } from "./reads.js";
 
-/** Returns no headers if the resource is absent, or if its version cannot be read. The read is served anyway. */
-export async function readEtag(engine: Engine, resource: string): Promise<Record<string, string>> {
+/**
+ * Returns no headers if the resource is absent, or if its version cannot be read. The read is served anyway.
+ * If the request is a `direct` read of the resource, the version comes with its position.
+ */
+export async function readEtag(
+  engine: Engine,
+  resource: string,
+  direct?: DirectRead,
+): Promise<Record<string, string>> {
   try {
-    const version = await evaluate<number | null>(engine.pool, "ringfence.version($1)", [resource]);
+    const isSame = direct?.engine === engine && direct.resource === resource;
+    const { version } = await (isSame ? direct.start : readVersion(engine, resource));
     if (version === null) return {};
     return { etag: `"${version}"`, "ringfence-version": String(version), [RESOURCE_HEADER]: resource };
   } catch (error) {

@@ -9,14 +9,14 @@ import { isResourceId } from "../../common/names.js";
 import { POSITION_HEADER } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
 import { RESOURCE_HEADER } from "../common/replays.js";
-import { evaluate } from "../database/database.js";
+import { isOutage } from "../database/database.js";
 import type { Guard } from "../guard.js";
 import { hasGuardHeader } from "../route/accounts.js";
 import { LOOKUP_HEADER } from "../route/lookup.js";
 import type { RequestHead } from "../route/undeclared.js";
-import type { Engine } from "../write/engine.js";
 import { addVary, beforeHeaders, forbidStoring, isRead } from "./caching.js";
-import { type TableCheck, tableCheck } from "./read-tables.js";
+import { tableCheck } from "./read-tables.js";
+import { type DirectRead, type ReadStart, beginDirectRead, readPosition } from "./reads.js";
 
 /** The gateway asks with a header that does not get an undeclared POST rejected. */
 const WANT_HEADER = "want-ringfence-read-position";
@@ -50,6 +50,8 @@ export class ReadPositions {
   readonly #taggedReads: { matches: Matcher; family: string | undefined }[] = [];
   /** The families of the direct reads, or null for one whose response names its resource. */
   readonly #directFamilies = new Set<string | null>();
+  /** The direct read of each request, which its position and its ETag share. */
+  readonly #begun = new WeakMap<object, DirectRead>();
   #hasArrivals = false;
 
   /** `install` makes the application call `isWanted` and `take` before any middleware. */
@@ -95,6 +97,10 @@ export class ReadPositions {
   /** Returns whether an arriving request needs a position. */
   isWanted(head: RequestHead): boolean {
     this.#hasArrivals = true;
+    return this.#wantsPosition(head);
+  }
+
+  #wantsPosition(head: RequestHead): boolean {
     const { method, headers } = head;
     if (!hasGuardHeader(headers)) return headers[WANT_HEADER] !== undefined;
     if (method === "GET") return headers[LOOKUP_HEADER] === undefined;
@@ -104,29 +110,51 @@ export class ReadPositions {
     return ![...this.#guards].some(({ undeclared }) => undeclared.needsGuard(head));
   }
 
+  /** Returns the direct read of a request, if it has begun. */
+  begun(request: object): DirectRead | undefined {
+    return this.#begun.get(request);
+  }
+
+  /** Begins the direct read of an arriving request, if it is one. Either its ETag or its position can be taken first. */
+  begin(head: RequestHead, request: object): DirectRead | undefined {
+    const isWanted = this.isUsed && head.method === "GET" && this.#wantsPosition(head);
+    return this.begun(request) ?? (isWanted ? this.#begin(head, request, this.#shownBy(head)) : undefined);
+  }
+
+  #begin(head: RequestHead, request: object, shown: Shown | undefined): DirectRead | undefined {
+    // A query could select only some fields.
+    if (head.method !== "GET" || shown === undefined || /\?./.test(head.url ?? "")) return undefined;
+    const resource = shown === true ? undefined : shown;
+    const known = this.begun(request);
+    if (known && known.resource === resource) return known;
+
+    const [first] = this.#guards;
+    const direct = beginDirectRead(first!.engine, resource);
+    this.#begun.set(request, direct);
+    return direct;
+  }
+
   /** Without a position, a later write would not be checked against this read, so it is rejected. */
   async take(
     head: RequestHead,
     request: object,
     shown = this.#shownBy(head),
   ): Promise<PositionFor | Rejection> {
-    const guards = [...this.#guards];
-    const { engine: first } = guards[0]!;
-    const { report } = first;
+    const engines = [...this.#guards].map(({ engine }) => engine);
+    const { report } = engines[0]!;
     const isGet = head.method === "GET";
-    // A query could select only some fields.
-    const isDirect = isGet && shown !== undefined && !/\?./.test(head.url ?? "");
-    let positions, hasReadAll;
+    const direct = this.#begin(head, request, shown);
+    let starts;
     try {
-      positions = await Promise.all(
-        guards.map(({ engine }) => evaluate<string>(engine.pool, "ringfence.read_position()")),
+      starts = await Promise.all(
+        engines.map((engine, index) => (direct && index === 0 ? startOf(direct) : readPosition(engine))),
       );
-      if (isDirect) hasReadAll = await tableCheck(first, shown === true ? null : shown, request);
     } catch (error) {
       report("failed to take a read position; connect the guard to the primary", error);
       return new Rejection("busy", "the service cannot take a read position from its database; retry later");
     }
 
+    const positions = starts.map((start) => start.read_position);
     // A client keeps one position for a service, which would conflict with every row of the other database.
     if (new Set(positions.map((each) => each.split(".")[0])).size > 1) {
       report(SEVERAL_DATABASES, undefined);
@@ -134,7 +162,7 @@ export class ReadPositions {
     }
 
     const position = positions.sort()[0]!;
-    const directFor = hasReadAll && (await beginDirectRead(first, shown!, position, hasReadAll));
+    const directFor = direct && directHeader(direct, starts[0]!, position, request);
     return (status, named) => {
       const hasContent = status < 400 || (isGet && ABSENT.includes(status));
       return directFor?.(status, named) ?? (hasContent ? position : undefined);
@@ -173,14 +201,27 @@ export class ReadPositions {
   }
 }
 
+/** If the version cannot be taken, the position alone decides. */
+async function startOf({ engine, resource, start }: DirectRead): Promise<ReadStart> {
+  try {
+    return await start;
+  } catch (error) {
+    if (resource === undefined || isOutage(error)) throw error;
+    const withoutVersion = await beginDirectRead(engine).start;
+    engine.report(`failed to take the version of ${resource} for its direct read`, error);
+    return withoutVersion;
+  }
+}
+
 /** Returns a function that gives a response its header, if it turns out to be a direct read. */
-async function beginDirectRead(
-  engine: Engine,
-  shown: Shown,
+function directHeader(
+  { engine, resource }: DirectRead,
+  { version, direct_header: header, families }: ReadStart,
   position: string,
-  hasReadAll: TableCheck,
-): Promise<PositionFor> {
-  if (shown === true) {
+  request: object,
+): PositionFor {
+  const hasReadAll = tableCheck(engine, families!, request);
+  if (resource === undefined) {
     return (status, named) => {
       if (status !== 200) return undefined;
       if (typeof named === "string" && isResourceId(named)) {
@@ -191,32 +232,11 @@ async function beginDirectRead(
     };
   }
 
-  const versioned = await versionedHeader(engine, shown);
-  // `writeHead` cannot wait for a query, so this is asked before the status is known.
-  const isAbsent = !versioned && (await hasNoRow(engine, shown));
+  // A wrong parent in the URL, a permission filter or a soft delete gives 404 for a row that exists.
+  const isAbsent = header !== null && version === null;
   return (status) => {
-    const isShown = status === 200 ? hasReadAll(shown) : isAbsent && ABSENT.includes(status);
-    return isShown ? (versioned ?? `${shown}=${position}`) : undefined;
+    const isShown = status === 200 ? hasReadAll(resource) : isAbsent && ABSENT.includes(status);
+    if (!isShown) return undefined;
+    return version === null ? `${resource}=${position}` : header!;
   };
-}
-
-/** Returns the header of a direct read, if the resource has a version. Without one, the position alone decides. */
-async function versionedHeader(engine: Engine, resource: string): Promise<string | undefined> {
-  try {
-    const header = await evaluate<string>(engine.pool, "ringfence.direct_read($1)", [resource]);
-    return header.includes(";") ? header : undefined;
-  } catch (error) {
-    engine.report(`failed to take the version of ${resource} for its direct read`, error);
-    return undefined;
-  }
-}
-
-/** A wrong parent in the URL, a permission filter or a soft delete gives 404 for a row that exists. */
-async function hasNoRow(engine: Engine, resource: string): Promise<boolean> {
-  try {
-    return (await evaluate<number | null>(engine.pool, "ringfence.version($1)", [resource])) === null;
-  } catch (error) {
-    engine.report(`failed to find out whether ${resource} exists, so a 404 is not a direct read`, error);
-    return false;
-  }
 }

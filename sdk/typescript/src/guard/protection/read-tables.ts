@@ -2,12 +2,11 @@
  * Compares the statements of a direct read with the tables of its resource. A read that omits a join table would hide
  * a row that a person has added, and the next write would erase it.
  */
-import { evaluate } from "../database/database.js";
 import { RequestMark } from "../route/request-marks.js";
 import type { Engine } from "../write/engine.js";
 
 /** The resources of several tables. */
-interface Family {
+export interface Family {
   pattern: string;
   /** The names by which a statement can read each table. */
   tables: Record<string, string[]>;
@@ -16,14 +15,7 @@ interface Family {
 /** Returns whether a request has read every table of a resource so far. */
 export type TableCheck = (resource: string) => boolean;
 
-/** `resource` is null if the response names it. */
-export async function tableCheck(
-  engine: Engine,
-  resource: string | null,
-  request: object,
-): Promise<TableCheck> {
-  const families = await evaluate<Family[]>(engine.pool, "ringfence.resource_tables($1)", [resource]);
-
+export function tableCheck(engine: Engine, families: Family[], request: object): TableCheck {
   return (shown) => {
     const tables = Object.entries(
       families.find(({ pattern }) => new RegExp(pattern).test(shown))?.tables ?? {},

@@ -5,15 +5,18 @@ import { isCredentialHeader } from "../common/credentials.js";
 import { header } from "../common/headers.js";
 import { addedHeaders, override } from "../common/held.js";
 import { Rejection } from "../common/rejection.js";
-import { isConfidential, sentHeaders, storedHeaders } from "../common/replays.js";
+import { sentHeaders } from "../common/replays.js";
 import { type GuardResponse, encodeRejection, withOutcome } from "../common/response.js";
+import type { Step } from "../database/batch.js";
+import { call } from "../database/calls.js";
 import { CommitCount } from "../database/commit-count.js";
-import { DEADLINE_MS, asRejection, evaluate, inTransaction, isOutage } from "../database/database.js";
+import { asRejection, isOutage } from "../database/database.js";
 import { withMark } from "../database/marks.js";
+import { DEADLINE_MS, callAlone } from "../database/transactions.js";
 import { type Refusal, type StoredResult, rejectionFor } from "../database/verdict.js";
 import type { Guard } from "../guard.js";
 import { encodeBusinessKey } from "../write/attempt.js";
-import { NOTE_COMMITS } from "../write/commits.js";
+import { storedResponse } from "../write/records.js";
 import { readCommand } from "./command.js";
 import { RequestMark } from "./request-marks.js";
 import type { GuardRequest } from "./request.js";
@@ -51,11 +54,9 @@ export class People {
     this.#noted.add(route);
 
     const { engine } = this.guard;
-    const isRecorded = await inTransaction(
-      engine.pool,
-      (db) => evaluate(db, NOTE_COMMITS, [route]),
-      DEADLINE_MS,
-    ).catch((error) => engine.report(`failed to record that ${route} commits more than once`, error));
+    const isRecorded = await this.#call(call("ringfence.close_route", { undecided_route: route })).catch(
+      (error) => engine.report(`failed to record that ${route} commits more than once`, error),
+    );
     if (isRecorded)
       engine.warnOnce(`${route} commits more than once, so it refuses agents until you set \`atomic\``);
     else this.#noted.delete(route);
@@ -86,7 +87,7 @@ export class People {
     };
     let verdict: Permission | StoredResult | Refusal;
     try {
-      verdict = await this.#evaluate("ringfence.claim_personal_effect($1)", [effect]);
+      verdict = await this.#call(call("ringfence.claim_personal_effect", { effect: JSON.stringify(effect) }));
     } catch (error) {
       const busy = "the database is unavailable and nothing was done; retry the request";
       const rejection = asRejection(error) ?? (isOutage(error) && new Rejection("busy", busy));
@@ -102,22 +103,23 @@ export class People {
 
   async #end(permission: Permission, { status, headers = [], body }: Partial<GuardResponse>): Promise<void> {
     const { engine } = this.guard;
-    const response = permission.attempt && status && body && { status, headers, body };
-    const fits = response && response.body.length <= engine.settings.maxResponseBytes;
-    const stored = fits && !isConfidential(response) ? response : undefined;
-
-    const values = [permission, status, stored && JSON.stringify(storedHeaders(stored)), stored?.body];
+    const response = permission.attempt && status && body ? { status, headers, body } : undefined;
+    const stored = storedResponse(response, engine.settings);
+    const end = call("ringfence.end_personal_effect", {
+      verdict: JSON.stringify(permission),
+      of_status: status ?? null,
+      of_headers: stored.headers,
+      of_body: stored.body,
+    });
     // The effect has happened, so its caller must get the response. The record then expires as unknown.
-    await this.#evaluate("ringfence.end_personal_effect($1, $2, $3, $4)::text", values).catch((error) =>
+    await this.#call(end).catch((error) =>
       engine.report("failed to record the outcome of a person's effect", error),
     );
+    engine.activity.note();
   }
 
-  #evaluate<T>(expression: string, values: unknown[]): Promise<T> {
-    const { pool } = this.guard.engine;
-    return withMark(undefined, () =>
-      inTransaction(pool, (db) => evaluate<T>(db, expression, values), DEADLINE_MS),
-    );
+  #call<T>(step: Step): Promise<T> {
+    return withMark(undefined, () => callAlone<T>(this.guard.engine.pool, step, DEADLINE_MS));
   }
 }
 

@@ -1,18 +1,18 @@
 /** A handler's own commits, and the end of a write that fails after one. */
 import type { ClientBase } from "pg";
-import { queueReceipt } from "../cluster/receipts.js";
+import { type Decision, UNKNOWN } from "../cluster/receipts.js";
 import type { RejectionCode } from "../common/codes.js";
 import { FinalRejection, Rejection } from "../common/rejection.js";
 import { type GuardResponse, encodeRejection, withOutcome } from "../common/response.js";
-import { asRejection, evaluate } from "../database/database.js";
+import { resultOf } from "../database/calls.js";
+import { asRejection } from "../database/database.js";
 import { type Mark, withMark } from "../database/marks.js";
 import type { Committer } from "../database/session.js";
 import type { Attempt } from "./attempt.js";
 import type { Outcome, Settings } from "./execution.js";
-import type { OperationRecord } from "./records.js";
+import type { OperationRecord, RecordedFailure, Send } from "./records.js";
 
 const AGENT: Mark = { isSet: () => true };
-export const NOTE_COMMITS = "ringfence.note_repeated_commits($1)";
 /** After a commit, only further changes are rejected with these. Another code can be the handler's own. */
 const REJECTED_CHANGES: RejectionCode[] = [
   "action_not_permitted",
@@ -41,7 +41,7 @@ export function prepareTransaction(db: ClientBase, { prepare }: Settings, { requ
 export class HandlerCommits implements Committer {
   /** Whether a commit has been sent. */
   hasCommitted = false;
-  /** The claims of a receipt that list what the confirmed commits have changed. */
+  /** The members of a receipt that list what the confirmed commits have changed. */
   #written?: object;
 
   constructor(
@@ -54,7 +54,7 @@ export class HandlerCommits implements Committer {
   ) {}
 
   async prepare(): Promise<(() => Promise<void>) | undefined> {
-    const state = await this.record.prepareCommit();
+    const state = await this.record.prepareCommit(this.db);
     if (state === undefined) return undefined;
     this.attempt.checkInputs?.();
     await this.check?.();
@@ -66,19 +66,29 @@ export class HandlerCommits implements Committer {
       await this.db.query("COMMIT AND CHAIN");
       this.#written = (JSON.parse(state) as { result?: { written?: object } }).result?.written;
       await prepareTransaction(this.db, this.settings, this.attempt);
-      await this.record.continueWrite(state);
+      await this.record.continueWrite(this.db, state);
     };
   }
 
-  /** Records the failure in a new transaction on `db`. Returns `undefined` if nothing was committed after all. */
-  async fail(db: ClientBase, failure: Failure): Promise<Outcome | undefined> {
+  /** Records the failure in a new transaction. Returns `undefined` if nothing was committed after all. */
+  async fail(send: Send, failure: Failure): Promise<Outcome | undefined> {
     const error = "error" in failure ? failure.error : undefined;
-    if (error instanceof FinalRejection) return this.fail(db, { response: encodeRejection(error) });
+    if (error instanceof FinalRejection) return this.fail(send, { response: encodeRejection(error) });
 
     const response = "response" in failure ? failure.response : undefined;
     const rejection = asRejection(error, this.attempt);
     const status = rejection ? undefined : clientStatus(response ?? error);
-    const state = await this.record.failCommitted(db, status, response);
+    const decision: Decision = status ? { stage: "completed", state: "failed", status } : UNKNOWN;
+    const end = this.record.failure(
+      "committed",
+      { ...decision, written: this.#written },
+      {
+        ...this.record.stored(status ? response : undefined),
+        status,
+        repeats_commits: rejection && REJECTED_CHANGES.includes(rejection.code),
+      },
+    );
+    const { state } = resultOf<RecordedFailure>(await send([this.record.roleReset(), end]));
     if (state === null) return undefined;
     if (state === "succeeded") {
       const detail =
@@ -86,16 +96,6 @@ export class HandlerCommits implements Committer {
       return { error: new Rejection("outcome_uncertain", detail) };
     }
 
-    const { undecidedRoute } = this.attempt;
-    if (undecidedRoute && rejection && REJECTED_CHANGES.includes(rejection.code)) {
-      await evaluate(db, NOTE_COMMITS, [undecidedRoute]);
-    }
-
-    const decision =
-      state === "failed"
-        ? ({ stage: "completed", state, status } as const)
-        : ({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" } as const);
-    await queueReceipt(db, this.settings.receiptKey, this.attempt, { ...decision, written: this.#written });
     if (rejection) return { error: this.halfApplied(rejection) };
     return response && status ? { response: withOutcome(response, "created"), stored: true } : failure;
   }

@@ -1,6 +1,5 @@
 /** An external effect after its claim: the look-up, the call and the recording of the outcome. */
-import type { ClientBase } from "pg";
-import { type Decision, type Subject, queueReceipt, rejected } from "../cluster/receipts.js";
+import { type Decision, UNKNOWN, rejected } from "../cluster/receipts.js";
 import type { RejectionCode } from "../common/codes.js";
 import { FinalRejection, Rejection } from "../common/rejection.js";
 import {
@@ -12,14 +11,15 @@ import {
   withOutcome,
   withPosition,
 } from "../common/response.js";
-import { inTransaction } from "../database/database.js";
-import type { Permit } from "../database/verdict.js";
+import { resultOf } from "../database/calls.js";
+import { raisedRefusal } from "../database/database.js";
+import { inBatches } from "../database/transactions.js";
 import type { Attempt } from "./attempt.js";
 import { Claim } from "./claim.js";
 import type { Engine } from "./engine.js";
-import type { Claimed, Settings } from "./execution.js";
+import type { Claimed } from "./execution.js";
 import { performProtected } from "./protected-effect.js";
-import { type Ending, OperationRecord } from "./records.js";
+import { type Ending, OperationRecord, type RecordedFailure, type Send } from "./records.js";
 
 /** These codes do not say that nothing happened. */
 const INCONCLUSIVE: RejectionCode[] = ["internal", "outcome_uncertain", "outcome_unknown"];
@@ -32,12 +32,22 @@ export interface EffectSteps {
 /** An outcome to store, or the rejection of an attempt that had no effect and frees its key. */
 export type Settlement = Ending | Rejection;
 
-export async function performEffect(
+export function performEffect(
   engine: Engine,
   attempt: Attempt,
-  { permit, deadline }: Claimed,
+  claimed: Claimed,
   steps: EffectSteps,
 ): Promise<GuardResponse> {
+  return perform(engine, attempt, claimed, steps).finally(() => engine.activity.note());
+}
+
+async function perform(
+  engine: Engine,
+  attempt: Attempt,
+  claimed: Claimed,
+  steps: EffectSteps,
+): Promise<GuardResponse> {
+  const { permit, deadline, handle } = claimed;
   const cutoff = deadline - attempt.effect!.deadlineMs / 2;
   const signal = AbortSignal.timeout(Math.max(0, Math.floor(cutoff - performance.now())));
   const claim = new Claim(attempt, permit.begun > 1, signal);
@@ -45,7 +55,7 @@ export async function performEffect(
   let settlement = await prepare(engine, claim, cutoff, steps);
   if (!settlement && attempt.protection) {
     try {
-      return withOutcome(await performProtected(engine, attempt, permit, claim, steps.perform), "created");
+      return withOutcome(await performProtected(engine, attempt, claimed, claim, steps.perform), "created");
     } catch (error) {
       settlement = unknownAfter(engine, error);
     }
@@ -54,12 +64,13 @@ export async function performEffect(
   if (!(settlement instanceof Rejection) && settlement.response)
     settlement.response = withPosition(settlement.response, permit.position);
 
-  const details = { fromState: "running", reference: claim.reference?.toString() };
+  const record = new OperationRecord(attempt, engine.settings, handle);
   const { resource } = attempt;
 
-  const isRecorded = await inTransaction(engine.pool, (db) =>
-    settle(db, engine.settings, attempt, permit, settlement, details),
+  const isRecorded = await inBatches(engine.pool, (_db, { commit }) =>
+    settle(commit, record, settlement, claim.reference?.toString()),
   ).catch((error) => {
+    if (raisedRefusal(error)?.error === "invalid_transition") return false;
     engine.report("failed to record the outcome of an external effect", error);
     throw new Rejection(
       "outcome_uncertain",
@@ -139,27 +150,30 @@ export async function settlementOf(outcome: WriteResult | Rejection): Promise<Se
   };
 }
 
-/** Returns false, and changes nothing, if the operation has been claimed again or has ended. */
-export async function settle(
-  db: ClientBase,
-  settings: Settings,
-  subject: Subject,
-  permit: Permit,
+/** Returns the decision for the receipt of a settlement. */
+export function decisionOf(settlement: Settlement): Decision {
+  if (settlement instanceof Rejection) return rejected(settlement);
+  const { state, response, changed } = settlement;
+  return response ? { stage: "completed", state, changed, ...response } : UNKNOWN;
+}
+
+/** Changes nothing if the operation has been claimed again or has ended. It then returns false, or raises a rejection. */
+async function settle(
+  send: Send,
+  record: OperationRecord,
   settlement: Settlement,
-  details: Pick<Decision, "event" | "fromState" | "reference">,
+  reference: string | undefined,
 ): Promise<boolean> {
-  const record = new OperationRecord(db, subject, settings, permit);
-  let decision: Decision;
-  if (settlement instanceof Rejection) {
-    if (!(await record.free())) return false;
-    decision = rejected(settlement);
-  } else {
-    if (!(await record.finish({ ...settlement, reference: details.reference }))) return false;
-    const { state, response, changed } = settlement;
-    decision = response
-      ? { stage: "completed", state, changed, ...response }
-      : { stage: "accepted", state, status: 409, error: "outcome_unknown" };
+  const ending = settlement instanceof Rejection ? undefined : settlement;
+  if (ending?.state === "succeeded") {
+    await record.finish(send, { ...ending, response: ending.response!, reference }, { fromState: "running" });
+    return true;
   }
-  await queueReceipt(db, settings.receiptKey, subject, { ...decision, ...details });
-  return true;
+
+  const decision = { ...decisionOf(settlement), fromState: "running", reference };
+  const end = record.failure(ending?.state ?? "freed", decision, {
+    ...record.stored(ending?.response),
+    reference,
+  });
+  return resultOf<RecordedFailure>(await send([end])).is_recorded;
 }

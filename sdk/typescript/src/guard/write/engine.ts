@@ -1,35 +1,42 @@
 /** The transaction around an attempt, and the handling of its failure. */
 import type { ClientBase, Pool } from "pg";
+import { Activity } from "../cluster/activity.js";
 import type { Report } from "../cluster/background.js";
 import { PendingEvents } from "../cluster/fences.js";
-import { type Decision, queueReceipt, rejected } from "../cluster/receipts.js";
+import type { Follower } from "../cluster/follower.js";
+import { type Decision, rejected } from "../cluster/receipts.js";
 import { Rejection } from "../common/rejection.js";
 import type { GuardResponse } from "../common/response.js";
+import type { Step } from "../database/batch.js";
+import { ask, call } from "../database/calls.js";
 import {
-  type Commit,
-  DEADLINE_MS,
+  OLD_SCHEMA,
   type Transaction,
   asRejection,
-  inTransaction,
+  isOldSchema,
   isOutage,
   provesRollback,
 } from "../database/database.js";
 import { withMark } from "../database/marks.js";
 import { RequestDatabases } from "../database/request-databases.js";
+import { DEADLINE_MS, type OwnTransaction, callAlone, inBatches } from "../database/transactions.js";
 import type { Attempt } from "./attempt.js";
 import type { HandlerCommits } from "./commits.js";
 import { type Claimed, Execution, type Handler, type Outcome, type Settings } from "./execution.js";
 import { ResourceQueues } from "./queues.js";
 import { RecentWrites } from "./recent.js";
-import { OperationRecord, observe, observeIncarnation } from "./records.js";
+import { OperationRecord, observation } from "./records.js";
 
 const DEFAULT_POOL_SIZE = 10;
 const UNDONE = "the guard has undone the handler of a route with `summary`; roll the transaction back";
 
 export class Engine {
   readonly databases: RequestDatabases;
-  readonly recent: RecentWrites;
+  readonly recent = new RecentWrites();
+  readonly activity = new Activity();
   readonly pending = new PendingEvents();
+  /** Set if the guard follows the fences stream. */
+  follower: Follower | undefined;
   /** Whether any route uses read positions, so that every write must record its writer. */
   usesPositions = false;
   readonly #queues: ResourceQueues;
@@ -42,7 +49,6 @@ export class Engine {
     readonly report: Report,
   ) {
     this.databases = new RequestDatabases(pool, settings.prepare);
-    this.recent = new RecentWrites(settings.clock);
     // A wrapped pool may have no options.
     this.#queues = new ResourceQueues(Math.ceil((pool.options?.max || DEFAULT_POOL_SIZE) / 2));
   }
@@ -54,24 +60,22 @@ export class Engine {
 
   /** Settles only after the transaction has ended. Throws a `Rejection`, or the handler's own error. */
   execute(attempt: Attempt, handler: Handler, own?: Transaction): Promise<GuardResponse | Claimed> {
+    const execute = () => this.#execute(attempt, handler, own).finally(() => this.activity.note());
     // The application's transaction may already hold locks that the writes ahead in a queue would need.
-    if (own) return this.#execute(attempt, handler, own);
-    return this.#queues.run(attempt.resource, () => this.#execute(attempt, handler));
+    return own ? execute() : this.#queues.run(attempt.resource, execute);
   }
 
   async #execute(attempt: Attempt, handler: Handler, own?: Transaction): Promise<GuardResponse | Claimed> {
-    let wasConnected = own !== undefined;
     let outcome: Outcome | undefined;
-    let commit: Commit | undefined;
+    let transaction: OwnTransaction | undefined;
     let undone: Execution | undefined;
     let commits: HandlerCommits | undefined;
     const { promise: committed, resolve: announce } = Promise.withResolvers<boolean>();
-    const work = async (db: ClientBase, early?: Commit) => {
-      wasConnected = true;
-      commit = early;
+    const work = async (db: ClientBase, guards?: OwnTransaction) => {
+      transaction = guards;
       // The application's transaction function may retry.
       outcome = undone = undefined;
-      const execution = new Execution(db, attempt, this, commit, committed);
+      const execution = new Execution(db, attempt, this, transaction, committed);
       commits = execution.commits;
       outcome = await withMark(undefined, () => execution.run(handler));
       // The application's transaction function may run hooks after its commit.
@@ -84,9 +88,10 @@ export class Engine {
       }
     };
     try {
+      if (this.follower?.recovery) await this.follower.recovery;
       await this.#enterIncarnation(attempt);
       try {
-        await (own ? own((db) => work(db)) : inTransaction(this.pool, work));
+        await (own ? own((db) => work(db)) : inBatches(this.pool, work));
       } catch (error) {
         if (!undone) throw error;
       }
@@ -94,8 +99,13 @@ export class Engine {
       if (own && !attempt.preview) await this.#confirm(attempt, outcome, undone?.decision);
     } catch (error) {
       announce(false);
-      const rejection = this.#classify(error, attempt, outcome !== undefined || commit?.mayHaveRun === true);
+      const rejection = this.#classify(
+        error,
+        attempt,
+        outcome !== undefined || transaction?.mayHaveCommitted === true,
+      );
       outcome = commits?.hasCommitted ? await this.#failCommitted(commits, rejection) : undefined;
+      const wasConnected = own !== undefined || transaction?.hasBegun;
       if (!outcome && wasConnected && !attempt.preview) await this.#restoreMarks(attempt, rejection);
       if (!outcome) throw rejection;
     }
@@ -107,16 +117,18 @@ export class Engine {
 
   /** If this fails too, the deadline of the write's record leaves its outcome unknown. */
   #failCommitted(commits: HandlerCommits, error: Rejection): Promise<Outcome | undefined> {
-    return inTransaction(this.pool, (db) => commits.fail(db, { error }), DEADLINE_MS).catch((cause) => {
-      this.report("failed to record the end of a write whose handler has committed", cause);
-      return { error: commits.halfApplied(error) };
-    });
+    return inBatches(this.pool, (_db, { commit }) => commits.fail(commit, { error }), DEADLINE_MS).catch(
+      (cause) => {
+        this.report("failed to record the end of a write whose handler has committed", cause);
+        return { error: commits.halfApplied(error) };
+      },
+    );
   }
 
   /** The first grant of an incarnation locks every scope, so it commits before a handler can hold that lock. */
   async #enterIncarnation({ grant, preview }: Attempt): Promise<void> {
     if (preview || this.#incarnations.has(grant.inc)) return;
-    await inTransaction(this.pool, (db) => observeIncarnation(db, grant), DEADLINE_MS);
+    await callAlone(this.pool, observation(grant, true), DEADLINE_MS);
     this.#incarnations.add(grant.inc);
   }
 
@@ -124,16 +136,14 @@ export class Engine {
    * The application's function can resolve without a commit, for example if it ignores a failed one.
    * `lost` is the decision of a receipt that the guard has made it roll back.
    */
-  #confirm(attempt: Attempt, outcome: Outcome, lost?: Decision): Promise<void> {
-    return inTransaction(this.pool, async (db) => {
-      if (lost) await queueReceipt(db, this.settings.receiptKey, attempt, lost);
-      if (!("stored" in outcome)) return observe(db, attempt.grant);
-      if (!(await new OperationRecord(db, attempt, this.settings).exists())) {
-        throw new TypeError(
-          "`transaction` resolved, but the write is not committed; resolve after the commit",
-        );
-      }
-    });
+  async #confirm(attempt: Attempt, outcome: Outcome, lost?: Decision): Promise<void> {
+    if (!("stored" in outcome)) return callAlone(this.pool, this.#afterRollback(attempt, lost));
+
+    const { iss: cluster, tenant, principal } = attempt.grant;
+    const named = { cluster, tenant, principal, key: attempt.key, with_adopted: false };
+    if ((await ask<unknown[]>(this.pool, call("ringfence.find_operations", named))).length === 0) {
+      throw new TypeError("`transaction` resolved, but the write is not committed; resolve after the commit");
+    }
   }
 
   #classify(error: unknown, attempt: Attempt, committing: boolean): Rejection {
@@ -141,6 +151,7 @@ export class Engine {
     const known = uncertain ? undefined : asRejection(error, attempt);
     if (known) return known;
     this.report("the transaction of a guarded write failed", error);
+    if (isOldSchema(error)) return new Rejection("internal", OLD_SCHEMA);
     if (!uncertain && isOutage(error)) {
       return new Rejection("busy", "the database is unavailable and nothing was written; retry the request");
     }
@@ -154,15 +165,16 @@ export class Engine {
 
   /** The failed transaction took the grant's marks with it, and they must still fence off older holders. */
   async #restoreMarks(attempt: Attempt, rejection: Rejection): Promise<void> {
-    await inTransaction(
-      this.pool,
-      async (db) => {
-        await observe(db, attempt.grant);
-        if (rejection.code === "outcome_uncertain") return;
-        await queueReceipt(db, this.settings.receiptKey, attempt, rejected(rejection));
-      },
-      DEADLINE_MS,
-    ).catch((error) => this.report("failed to store the fence of a failed write", error));
+    const decision = rejection.code === "outcome_uncertain" ? undefined : rejected(rejection);
+    await callAlone(this.pool, this.#afterRollback(attempt, decision), DEADLINE_MS).catch((error) =>
+      this.report("failed to store the fence of a failed write", error),
+    );
+  }
+
+  /** Returns the statement that raises the marks of a grant again, and stores a receipt. */
+  #afterRollback(attempt: Attempt, decision: Decision | undefined): Step {
+    const claims = JSON.stringify(attempt.grant);
+    return new OperationRecord(attempt, this.settings).failure("rolled_back", decision, { claims });
   }
 }
 

@@ -1,8 +1,8 @@
 /** One attempt within its transaction: admission, the handler, the stored response and the receipt. */
-import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
 import type { PendingEvents } from "../cluster/fences.js";
-import { type Decision, queueReceipt, receiptStep, rejected } from "../cluster/receipts.js";
+import type { Follower } from "../cluster/follower.js";
+import { type Decision, UNKNOWN, postReceipt, rejected } from "../cluster/receipts.js";
 import { FinalRejection, Rejection } from "../common/rejection.js";
 import { sentHeaders } from "../common/replays.js";
 import {
@@ -15,8 +15,10 @@ import {
   withPosition,
 } from "../common/response.js";
 import { Batch, type Step } from "../database/batch.js";
-import { type Commit, asRejection, evaluate, raisedRefusal } from "../database/database.js";
+import { type Arguments, call, resultOf } from "../database/calls.js";
+import { asRejection, evaluate, raisedRefusal } from "../database/database.js";
 import { type Commits, Session } from "../database/session.js";
+import type { OwnTransaction } from "../database/transactions.js";
 import {
   claimMembers,
   type Permit,
@@ -24,7 +26,6 @@ import {
   type StoredResult,
   type Verdict,
   checkProtection,
-  checkSummarySupport,
   isAboutPositions,
   rejectionFor,
   summaryMembers,
@@ -35,7 +36,15 @@ import { type Failure, HandlerCommits, PreviewEnd, prepareTransaction } from "./
 import { type HandlerServices, type Usage, runHandler } from "./handler.js";
 import { identify, storedFingerprints } from "./identity.js";
 import type { RecentWrites } from "./recent.js";
-import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
+import {
+  type Ending,
+  OperationRecord,
+  type RecordSettings,
+  type RecordedFailure,
+  type Send,
+  observation,
+} from "./records.js";
+import { foldSpelling } from "./spellings.js";
 import { Write } from "./write.js";
 
 export type Handler = (write: Write) => Promise<WriteResult>;
@@ -43,6 +52,7 @@ export type Handler = (write: Write) => Promise<WriteResult>;
 /** The committed claim of an external effect. `deadline` is on the clock of `performance.now()`. */
 export interface Claimed {
   permit: Permit;
+  handle: string;
   deadline: number;
 }
 
@@ -50,18 +60,21 @@ export interface Claimed {
 export type Outcome = { response: GuardResponse; stored?: true } | { error: unknown } | Claimed;
 
 export interface Settings extends RecordSettings {
-  receiptKey?: KeyObject;
+  hasReceipts: boolean;
   prepare?: (db: ClientBase, request: unknown) => unknown;
 }
 
 interface Services extends HandlerServices {
   recent: RecentWrites;
   pending: PendingEvents;
+  follower: Follower | undefined;
   warnOnce(message: string): void;
 }
 
 type Completion = Ending & Usage & { response: GuardResponse };
 
+const SAVEPOINT = "SAVEPOINT ringfence_write";
+const UNDO: Step = [`ROLLBACK TO ${SAVEPOINT}`];
 const OTHER_DRIVER =
   "the handler must take its database from `guard.db`, which supports `pg` and the libraries that run on it, such " +
   "as Prisma, Drizzle and Sequelize, but no other driver, such as postgres.js";
@@ -77,30 +90,35 @@ export class Execution {
   readonly #write: Write;
   /** Whether the handler may also use the client of the application's helper. */
   readonly #hasHelper: boolean;
+  #mayLackEvents = false;
 
   constructor(
     private readonly db: ClientBase,
     private readonly attempt: Attempt,
     private readonly services: Services,
     /** Absent if the application's helper began the transaction. */
-    private readonly commit: Commit | undefined,
+    private readonly transaction: OwnTransaction | undefined,
     private readonly committed: Promise<boolean>,
   ) {
-    this.#record = new OperationRecord(db, attempt, services.settings);
-    this.#hasHelper = !commit;
+    this.#record = new OperationRecord(attempt, services.settings);
+    this.#hasHelper = !transaction;
     this.commits = new HandlerCommits(db, attempt, this.#record, services.settings, () =>
       this.#checkCommit(),
     );
     let commits: Commits = this.#hasHelper ? "forbidden" : this.commits;
     // For an external effect, this transaction has only the version check.
     if (attempt.atomic || attempt.effect) commits = "savepoint";
-    this.#session = new Session(db, () => this.#record.role, attempt, commits);
+    this.#session = new Session(db, () => this.#record.role, attempt, commits, SAVEPOINT);
     this.#write = new Write(this.#session, attempt);
   }
 
   /** Commits, leaves the transaction ready to commit, or throws. For an effect, `handler` checks the version. */
   async run(handler: Handler): Promise<Outcome> {
-    await prepareTransaction(this.db, this.services.settings, this.attempt);
+    const { settings } = this.services;
+    if (settings.prepare) {
+      await this.transaction?.begin();
+      await prepareTransaction(this.db, settings, this.attempt);
+    }
     if (this.attempt.preview) return this.#preview(handler);
     if (this.#hasHelper && this.attempt.versioned) {
       // A transaction gets its ID with its first row lock, such as that of the helper's `FOR UPDATE`.
@@ -108,7 +126,8 @@ export class Execution {
     }
     const verdict = await this.#judge();
     if (verdict.verdict === "done") return this.#replay(verdict);
-    if (verdict.verdict !== "permitted") return this.#reject(rejectionFor(verdict, this.attempt));
+    if (verdict.verdict !== "permitted")
+      return this.#reject(rejectionFor(verdict, this.attempt), "rolled_back");
     // The first claim has checked the version, and has blocked the resource since.
     if (verdict.begun > 1) return this.#claim(verdict);
 
@@ -122,34 +141,40 @@ export class Execution {
       if (completion.response.status < 400) return await this.#succeed(completion, verdict);
       declined = completion.response;
     } catch (error) {
-      if (this.commit?.mayHaveRun) throw error;
+      if (this.transaction?.mayHaveCommitted) throw error;
       if (this.commits.hasCommitted) return this.#failCommitted({ error });
       const hasSkipped = completion?.hasSkippedTransaction && !this.#hasHelper;
       if (hasSkipped && raisedRefusal(error)?.wrote_nothing) return this.#leaveUnknown();
-      await this.db.query("ROLLBACK TO ringfence_write");
-      if (error instanceof FinalRejection) {
-        return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
-      }
-      await this.#free();
-      return this.#reject(error);
+      return error instanceof FinalRejection ? this.#failFinally(error) : this.#reject(error, "freed");
     }
     return this.commits.hasCommitted ? this.#failCommitted({ response: declined }) : this.#decline(declined);
   }
 
+  /** Sends statements of the guard, after the `BEGIN` that the first of them need. */
+  readonly #send: Send = (steps) => this.transaction?.send(steps) ?? new Batch(steps).run(this.db);
+
+  /** Sends the write's last statements, with the commit if the guard owns the transaction. */
+  readonly #sendLast: Send = async (steps) =>
+    steps.length === 0 ? [] : (this.transaction?.commit(steps) ?? new Batch(steps).run(this.db));
+
+  /** Makes statements that follow the handler's run under the guard's role. A helper's client is not watched. */
+  #asGuard(send: Send): Send {
+    const hasRole = this.#session.hasGuardRole && !this.#hasHelper;
+    return hasRole ? send : (steps) => send([this.#record.roleReset(), ...steps]);
+  }
+
   async #succeed(completion: Completion, permit: Permit): Promise<Outcome> {
-    if (this.#write.earlyRead || !this.#record.isDeferred) {
-      await new Batch([this.#record.roleReset()]).run(this.db);
-    }
     await this.#checkEarlyRead(completion.response.headers);
-    if (this.attempt.effect) return this.#claim(permit);
-    if (permit.tracked && !this.attempt.protection)
-      completion.response = await this.#record.settleWritten(completion.response);
-    return this.#finish(completion);
+    return this.attempt.effect ? this.#claim(permit) : this.#finish(completion);
   }
 
   /** A handler that has nothing to write must still finish, so this needs a change that can have been its own. */
   async #mayHaveUsedOtherDriver({ isUnseen }: Completion): Promise<boolean> {
-    return isUnseen === true && !this.#hasHelper && (await this.#record.hasMissedChanges());
+    return (
+      isUnseen === true &&
+      !this.#hasHelper &&
+      resultOf<boolean>(await this.#send([this.#record.question("missed_changes")]))
+    );
   }
 
   /** Blocks the key, because the handler may have made a change that no check has seen, and a retry would repeat it. */
@@ -158,9 +183,7 @@ export class Execution {
     const problem = `rows changed while the handler of ${resource} did not use the guard's transaction`;
     this.services.report(`${problem}; ${OTHER_DRIVER}`, undefined);
 
-    await this.db.query("ROLLBACK TO ringfence_write");
-    await this.#record.recordUnknown();
-    await this.#receipt({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" });
+    await this.#sendLast([UNDO, this.#record.failure("unexplained", UNKNOWN)]);
     const detail =
       `${problem}, so it may have used another driver; check the resource before you write again, and ask the ` +
       "service's owner to check the log";
@@ -172,7 +195,7 @@ export class Execution {
   async #failCommitted(failure: Failure): Promise<Outcome> {
     await this.db.query("ROLLBACK; BEGIN ISOLATION LEVEL READ COMMITTED");
     await prepareTransaction(this.db, this.services.settings, this.attempt);
-    const outcome = await this.commits.fail(this.db, failure);
+    const outcome = await this.commits.fail(this.#send, failure);
     // The commit itself has failed, and has taken the admission with it.
     if (!outcome) throw "error" in failure ? failure.error : new Error("the handler's commit has failed");
     return outcome;
@@ -180,7 +203,7 @@ export class Execution {
 
   /** The handler runs in a savepoint, so that a failed write still records its fence. */
   async #enter(): Promise<Verdict> {
-    const enter = () => this.#record.enter(["SAVEPOINT ringfence_write"]);
+    const enter = () => this.#record.begin(this.#sendAdmission, [SAVEPOINT]);
     const verdict = await enter();
     const isConflict = verdict.verdict === "refused" && verdict.error === "fingerprint_conflict";
     if (!isConflict || this.attempt.otherFingerprints) return verdict;
@@ -188,9 +211,21 @@ export class Execution {
     return enter();
   }
 
+  /** After a pause, the admission also finds out whether the database is still the one that has the cluster's events. */
+  readonly #sendAdmission: Send = async (steps) => {
+    const { follower } = this.services;
+    if (!follower?.isCheckDue) return this.#send(steps);
+
+    const rows = await this.#send([call("ringfence.describe_database"), ...steps]);
+    this.#mayLackEvents ||= !follower.check(resultOf<{ instance: string }>(rows.splice(0, 1)).instance);
+    return rows;
+  };
+
   async #judge(): Promise<Verdict> {
-    if (this.attempt.lacksKey)
-      identify(this.attempt, Buffer.from(await evaluate<string>(this.db, "ringfence.command_key()"), "hex"));
+    if (this.attempt.lacksKey) {
+      const rows = await this.#send([call("ringfence.describe_database", { with_command_key: true })]);
+      identify(this.attempt, Buffer.from(resultOf<{ command_key: string }>(rows).command_key, "hex"));
+    }
     const { failure } = this.attempt;
     const failed: Refusal | undefined = failure && {
       verdict: "refused",
@@ -199,9 +234,8 @@ export class Execution {
     };
     // Memory comes first, because an event leaves it only after the database has it.
     const refusal = failed ?? this.services.pending.refusalOf(this.attempt);
-    if (refusal) await this.db.query("SAVEPOINT ringfence_pending");
+    if (refusal) await this.#send([["SAVEPOINT ringfence_pending"]]);
     const verdict = await enterEitherForm(this.attempt, () => this.#enter());
-    checkSummarySupport(verdict, this.attempt);
     if ("version" in verdict) this.#write.seenVersion = verdict.version?.toString() ?? null;
     // Any other refusal holds whatever the actions are, and may describe an earlier write with this key.
     if (failed && verdict.verdict === "refused" && verdict.error.startsWith("approval_")) return failed;
@@ -211,10 +245,11 @@ export class Execution {
     if (verdict.verdict !== "permitted") return verdict;
     if (refusal && (!refusal.withdrawn || verdict.needs_approval || verdict.summary)) {
       // Freeing the key instead would delete the record of an unknown effect.
-      await this.db.query("ROLLBACK TO ringfence_pending");
-      await observe(this.db, this.attempt.grant);
+      await this.#send([["ROLLBACK TO ringfence_pending"], observation(this.attempt.grant)]);
       return refusal;
     }
+    if (this.#mayLackEvents)
+      throw rejectionFor({ verdict: "refused", error: "grant_expired", failover: true });
     this.#write.versionFloor = verdict.version_floor ?? 0;
     this.services.recent.noteFloor(this.#write.versionFloor);
     return verdict;
@@ -251,14 +286,19 @@ export class Execution {
 
   /** An effect outlasts the resource's lock, and its claim blocks only the exact ID. */
   async #checkSpellings(): Promise<void> {
-    if (this.attempt.effect && this.attempt.versioned && (await this.#record.isSpellingClaimed())) {
+    const { effect, versioned, resource } = this.attempt;
+    if (!effect || !versioned) return;
+    const running = resultOf<string[]>(await this.#send([this.#record.question("running_effects")]));
+    if (running.map(foldSpelling).includes(foldSpelling(resource))) {
       throw rejectionFor({ verdict: "refused", error: "operation_in_progress" }, this.attempt);
     }
   }
 
   async #checkEarlyRead(headers: GuardResponse["headers"]): Promise<void> {
     const read = this.#write.earlyRead;
-    const newer = read && (await this.services.recent.newerVersion(this.db, this.attempt, read));
+    const newer =
+      read &&
+      (await this.services.recent.newerVersion(this.#asGuard(this.#send), this.#record, this.attempt, read));
     if (!newer) return;
     // A creation that continues after the version of a deleted row has seen that row.
     if (read.version === null && BigInt(new Map(headers).get("ringfence-version") ?? 0) > BigInt(newer))
@@ -284,82 +324,62 @@ export class Execution {
   }
 
   async #finish(completion: Completion): Promise<Outcome> {
-    const { state, response, changed } = completion;
-    if (this.attempt.protection && state === "succeeded") return this.#conclude(completion);
-    const decision: Decision = {
-      stage: "completed",
-      state,
-      changed,
-      written: this.#record.written,
-      ...response,
-    };
-    this.#checkFloor(response);
-    if (this.#record.isDeferred) await this.#complete(completion, decision);
-    else if (await this.#record.finish(completion)) await this.#receipt(decision);
-    else throw new Error("the handler ended the transaction; remove its COMMIT or ROLLBACK");
+    if (!this.attempt.protection) this.#checkFloor(completion.response);
+    const response = await this.#record.finish(this.#asGuard(this.#sendLast), completion, {});
     return { response: withOutcome(response, "created"), stored: true };
   }
 
-  async #conclude(completion: Completion): Promise<Outcome> {
-    const response = await this.#record.conclude(completion);
-    const { receiptKey } = this.services.settings;
-    if (receiptKey) {
-      const { changed } = completion;
-      const { written } = this.#record;
-      const decision: Decision = { stage: "completed", state: "succeeded", changed, written, ...response };
-      await this.#sendLast([receiptStep(receiptKey, this.attempt, decision)]);
-    }
-    return { response: withOutcome(response, "created"), stored: true };
-  }
-
-  #complete(completion: Completion, decision: Decision): Promise<unknown> {
-    const { receiptKey } = this.services.settings;
-    const steps = [this.#record.roleReset(), this.#record.completion(completion)];
-    if (receiptKey) steps.push(receiptStep(receiptKey, this.attempt, decision));
-    return this.#sendLast(steps);
-  }
-
-  /** Sends the write's last statements, with the commit if the guard owns the transaction. */
-  #sendLast(steps: Step[]): Promise<unknown> {
-    return this.commit ? this.commit.after(this.db, steps) : new Batch(steps).run(this.db);
+  async #failFinally(rejection: Rejection): Promise<Outcome> {
+    await this.#send([UNDO]);
+    return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(rejection)) });
   }
 
   async #decline(response: GuardResponse): Promise<Outcome> {
-    await this.db.query("ROLLBACK TO ringfence_write");
-    await this.#free();
-    await this.#receipt({ stage: "rejected", status: response.status });
+    await this.#fail("freed", { stage: "rejected", status: response.status });
     return { response };
-  }
-
-  async #free(): Promise<void> {
-    await this.#record.free();
-    this.isUndone = true;
   }
 
   async #claim(permit: Permit): Promise<Claimed> {
     const fromState = permit.begun > 1 ? "unknown" : undefined;
-    await this.#receipt({ stage: "accepted", fromState, state: "running" });
+    const receipt = this.#receipt({ stage: "accepted", fromState, state: "running" });
     // The local clock is read first, so that the local deadline is never later than the stored one.
-    return { permit, deadline: performance.now() + (await this.#record.timeUntil(permit.deadline_unix_ms!)) };
+    const now = performance.now();
+    const rows = await this.#asGuard(this.#sendLast)([...receipt, this.#record.question("left_ms")]);
+    return { permit, handle: this.#record.handle!, deadline: now + resultOf<number>(rows) };
   }
 
   async #replay({ status, headers: stored, body, state, outcome }: StoredResult): Promise<Outcome> {
     const headers = sentHeaders(stored);
-    await this.#receipt({ stage: "replayed", state, status, headers });
+    await this.#sendLast(this.#receipt({ stage: "replayed", state, status, headers }));
     return { response: withOutcome({ status, headers, body: Buffer.from(body, "base64") }, outcome) };
   }
 
-  async #reject(error: unknown): Promise<Outcome> {
+  async #reject(error: unknown, ending: "rolled_back" | "freed"): Promise<Outcome> {
     const rejection = asRejection(error, this.attempt);
-    if (rejection?.members.columns) await this.#record.noteFailedApproval(rejection.members.columns);
-    await this.#receipt(rejected(rejection));
-    return { error: rejection ? await this.#describe(rejection) : error };
+    const { changed_fields: changed } = await this.#fail(ending, rejected(rejection), {
+      columns: JSON.stringify(rejection?.members.columns ?? undefined),
+      seen_version: rejection && this.#seenVersion(rejection),
+    });
+    return { error: rejection ? this.#withFields(rejection, changed) : error };
+  }
+
+  /** Ends a write that was refused, or with `freed`, undoes its handler. */
+  async #fail(
+    ending: "rolled_back" | "freed",
+    decision: Decision,
+    more?: Arguments,
+  ): Promise<RecordedFailure> {
+    const end = this.#record.failure(ending, decision, more);
+    const rows = await this.#sendLast(ending === "freed" ? [UNDO, end] : [end]);
+    this.isUndone = ending === "freed";
+    this.decision = decision;
+    return resultOf(rows);
   }
 
   /** A preview admits propose-only grants, so nothing of it may be committed, not even marks. */
   async #preview(handler: Handler): Promise<Outcome> {
     let refused: Rejection | undefined;
-    await this.db.query("SAVEPOINT ringfence_preview");
+    await this.#send([["SAVEPOINT ringfence_preview"]]);
     try {
       const verdict = await this.#judge();
       if (verdict.verdict === "refused") refused = rejectionFor(verdict, this.attempt);
@@ -367,7 +387,9 @@ export class Execution {
         checkProtection(verdict, this.attempt);
         const { response } = await this.#call(handler, verdict);
         if (response.status >= 400) return { response };
-        if (verdict.tracked) await this.#record.checkChanges();
+        // Only the end of a write makes all of its checks. Nothing of its record outlasts the rollback.
+        if (verdict.tracked)
+          await this.#record.finish(this.#asGuard(this.#send), { state: "succeeded", response });
       }
     } catch (error) {
       refused = asRejection(error, this.attempt);
@@ -393,18 +415,30 @@ export class Execution {
   }
 
   async #describe(rejection: Rejection): Promise<Rejection> {
-    const { code, message, members } = rejection;
-    const isAboutVersion = code === "stale_version" && !isAboutPositions(rejection);
-    const changed = isAboutVersion ? await this.#record.changedFields() : undefined;
+    const version = this.#seenVersion(rejection);
+    if (!version) return this.#withFields(rejection, null);
+    const rows = await this.#send([
+      this.#record.failure("rolled_back", undefined, { seen_version: version }),
+    ]);
+    return this.#withFields(rejection, resultOf<RecordedFailure>(rows).changed_fields);
+  }
+
+  /** Returns the highest version that a write has expected, if it is rejected for that. */
+  #seenVersion(rejection: Rejection): string | undefined {
+    if (rejection.code !== "stale_version" || isAboutPositions(rejection)) return undefined;
+    return this.attempt.expected?.versions.toSorted((a, b) => Number(BigInt(a) - BigInt(b))).at(-1);
+  }
+
+  #withFields({ code, message, members }: Rejection, changed: string[] | null): Rejection {
+    const { resource } = this.attempt;
     return new Rejection(code, message, {
-      resource: this.attempt.resource,
-      changed_fields: changed,
+      resource,
+      changed_fields: changed?.length ? changed : undefined,
       ...members,
     });
   }
 
-  #receipt(decision: Decision): Promise<void> {
-    this.decision = decision;
-    return queueReceipt(this.db, this.services.settings.receiptKey, this.attempt, decision);
+  #receipt(decision: Decision): Step[] {
+    return postReceipt(this.attempt.grant, this.#record.receipt(decision));
   }
 }

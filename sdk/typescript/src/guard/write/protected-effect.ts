@@ -1,13 +1,12 @@
 /** The handler of an external effect on a protected route. Its last changes commit together with the outcome. */
-import { queueReceipt } from "../cluster/receipts.js";
 import { type GuardResponse, type WriteResult, encodeResult, withPosition } from "../common/response.js";
-import { inTransaction } from "../database/database.js";
 import { Session } from "../database/session.js";
-import type { Permit } from "../database/verdict.js";
+import { inBatches } from "../database/transactions.js";
 import type { Attempt } from "./attempt.js";
 import type { Claim } from "./claim.js";
 import { HandlerCommits, prepareTransaction } from "./commits.js";
 import type { Engine } from "./engine.js";
+import type { Claimed } from "./execution.js";
 import { runHandler } from "./handler.js";
 import { OperationRecord } from "./records.js";
 
@@ -15,15 +14,16 @@ import { OperationRecord } from "./records.js";
 export async function performProtected(
   engine: Engine,
   attempt: Attempt,
-  permit: Permit,
+  { permit, handle }: Claimed,
   claim: Claim,
   perform: (claim: Claim) => Promise<WriteResult>,
 ): Promise<GuardResponse> {
   const { pool, settings } = engine;
-  const recorded = inTransaction(pool, async (db) => {
+  const recorded = inBatches(pool, async (db, transaction) => {
+    if (settings.prepare) await transaction.begin();
     await prepareTransaction(db, settings, attempt);
-    const record = new OperationRecord(db, attempt, settings, permit);
-    await record.resume();
+    const record = new OperationRecord(attempt, settings, handle);
+    await record.resume(transaction.send);
 
     const commits = attempt.atomic ? "savepoint" : new HandlerCommits(db, attempt, record, settings);
     const session = new Session(db, () => record.role, attempt, commits);
@@ -32,16 +32,10 @@ export async function performProtected(
     }));
     if (result.status >= 400) throw new Error(`the handler responded with status ${result.status}`);
 
-    const ending = { state: "succeeded", reference: claim.reference?.toString() } as const;
-    const response = await record.conclude({ ...ending, response: result });
-    await queueReceipt(db, settings.receiptKey, attempt, {
-      stage: "completed",
+    const ending = { state: "succeeded", response: result, reference: claim.reference?.toString() } as const;
+    return record.finish((steps) => transaction.commit([record.roleReset(), ...steps]), ending, {
       fromState: "running",
-      written: record.written,
-      ...ending,
-      ...response,
     });
-    return response;
   });
   const committed: Promise<boolean> = recorded.then(
     () => (attempt.endMark?.(), true),

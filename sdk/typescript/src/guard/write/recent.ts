@@ -5,33 +5,15 @@
  * it, because the application may have reset its table since.
  */
 import { subscribe } from "node:diagnostics_channel";
-import type { ClientBase } from "pg";
 import { Rejection } from "../common/rejection.js";
-import { evaluate } from "../database/database.js";
+import { resultOf } from "../database/calls.js";
 import type { Attempt } from "./attempt.js";
+import type { OperationRecord, Send } from "./records.js";
 import { foldSpelling } from "./spellings.js";
 
 /** A record is dated before its commit. The timeout for idle transactions ends the gap after 10 s. */
 const MAX_COMMIT_DELAY_MS = 15_000;
 const MAX_KNOWN_COMMITS = 4096;
-/**
- * The first branch has an index on the resource. The second also finds other spellings and versionless writes. The
- * third finds the writes that have not succeeded, but whose handler has committed.
- */
-const LATEST = `ARRAY(
-  WITH recent AS NOT MATERIALIZED (
-    SELECT * FROM ringfence.operations WHERE cluster = $1 AND tenant = $2 AND state = 'succeeded'
-      AND outcome = 'created' AND ended_unix_ms >= $4)
-  (SELECT DISTINCT ON (resource)
-    jsonb_build_object('resource', resource, 'principal', principal, 'key', key, 'made', changed_to::text)
-  FROM (
-    SELECT * FROM recent WHERE resource = $3 AND changed_fields IS NOT NULL AND changed_to >= $5
-    UNION ALL SELECT * FROM recent WHERE NOT $6 AND status IS NOT NULL
-      AND translate(lower(resource), '0+-._', '') = translate(lower($3), '0+-._', '')) AS found
-  ORDER BY resource, ended_unix_ms DESC, changed_to DESC)
-  UNION ALL SELECT jsonb_build_object('resource', resource, 'principal', principal, 'key', key || ' ' || deadline_unix_ms)
-  FROM ringfence.operations WHERE cluster = $1 AND tenant = $2 AND resource = $3 AND changed_fields IS NOT NULL
-    AND changed_to >= $5 AND state <> 'succeeded' AND deadline_unix_ms >= $4 AND (principal, key) <> ($7, $8))`;
 
 /** A version that the handler checked before it had read anything in the guard's sight. */
 export interface EarlyRead {
@@ -62,8 +44,6 @@ export class RecentWrites {
   readonly #commits = new Map<string, number>();
   #versionFloor = 0;
 
-  constructor(private readonly clock: (() => number) | undefined) {}
-
   /** A new floor follows a restore, after which a key that was lost can commit again. */
   noteFloor(versionFloor: number): void {
     if (versionFloor !== this.#versionFloor) this.#commits.clear();
@@ -80,7 +60,12 @@ export class RecentWrites {
   }
 
   /** Returns the version that has replaced the one that was read, if any. Throws if that cannot be determined. */
-  async newerVersion(db: ClientBase, attempt: Attempt, read: EarlyRead): Promise<string | undefined> {
+  async newerVersion(
+    send: Send,
+    record: OperationRecord,
+    attempt: Attempt,
+    read: EarlyRead,
+  ): Promise<string | undefined> {
     const { version, isLocked } = read;
     const { arrivedAt } = attempt;
     if (arrivedAt === undefined) {
@@ -90,9 +75,13 @@ export class RecentWrites {
           "through `write.db` or `guard.db`, not in middleware",
       );
     }
-    const missable = (await this.#latest(db, attempt, read, arrivedAt)).filter(
-      ({ principal, key, made }) => this.noteCommit(principal, key) >= arrivedAt && made !== version,
-    );
+
+    // A deletion may have no version, and it is the write that explains an absent resource.
+    const search = isLocked && version !== null ? "latest" : "any_latest";
+    const windowMs = Math.ceil(performance.now() - arrivedAt + MAX_COMMIT_DELAY_MS);
+    const missable = resultOf<Latest[]>(await send([record.recentWrites(search, version ?? "0", windowMs)]))
+      .filter(({ resource }) => foldSpelling(resource) === foldSpelling(attempt.resource))
+      .filter(({ principal, key, made }) => this.noteCommit(principal, key) >= arrivedAt && made !== version);
     const made = missable.find(({ resource }) => resource === attempt.resource)?.made;
     if (made && BigInt(made) > BigInt(version ?? 0)) return made;
     if (isLocked || missable.length === 0) return undefined;
@@ -100,29 +89,5 @@ export class RecentWrites {
       "busy",
       "another write may have changed the resource after its version was read; retry the request",
     );
-  }
-
-  /** Returns the last recent write to each spelling of the resource. */
-  async #latest(
-    db: ClientBase,
-    { grant, resource, key }: Attempt,
-    { version, isLocked }: EarlyRead,
-    arrivedAt: number,
-  ): Promise<Latest[]> {
-    const now = this.clock?.() ?? (await evaluate<number>(db, "ringfence.now_of('{}')"));
-    const since = Math.floor(now - (performance.now() - arrivedAt) - MAX_COMMIT_DELAY_MS);
-    // A deletion may have no version, and it is the write that explains an absent resource.
-    const onlyVersions = isLocked && version !== null;
-    const rows = await evaluate<Latest[]>(db, LATEST, [
-      grant.iss,
-      grant.tenant,
-      resource,
-      since,
-      version ?? 0,
-      onlyVersions,
-      grant.principal,
-      key,
-    ]);
-    return rows.filter((row) => foldSpelling(row.resource) === foldSpelling(resource));
   }
 }

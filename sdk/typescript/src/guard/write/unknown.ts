@@ -1,24 +1,17 @@
 /** External effects with an unknown outcome, and their manual resolution. */
 import type { Realm } from "../cluster/fences.js";
+import { receiptOf } from "../cluster/receipts.js";
 import type { GrantClaims } from "../cluster/verifier.js";
 import { checkRange } from "../common/options.js";
 import { Rejection } from "../common/rejection.js";
 import { type HandlerResult, asResult } from "../common/response.js";
-import { evaluate, inTransaction } from "../database/database.js";
+import { type Arguments, ask, call } from "../database/calls.js";
+import { callAlone } from "../database/transactions.js";
+import type { Refusal } from "../database/verdict.js";
 import { stableKey } from "./claim.js";
-import { settle, settlementOf } from "./effect.js";
+import { decisionOf, settlementOf } from "./effect.js";
 import type { Engine } from "./engine.js";
-
-const COLUMNS = `cluster, principal, key, resource, action, fingerprint, run, lease, fence, approval, reference, begun,
-  deadline_unix_ms, ringfence.state_at(operations, now) AS state, deadline_unix_ms - now AS left_ms`;
-const OPERATIONS = `ringfence.operations, ringfence.now_of($3) AS now WHERE tenant = $2
-  AND cluster = ANY ($1::text || ARRAY(SELECT other FROM ringfence.other_clusters($1, $2) WHERE is_adopted))`;
-const LIST = `ARRAY(SELECT to_jsonb(found) FROM (SELECT ${COLUMNS} FROM ${OPERATIONS}
-  AND state IN ('running', 'unknown') AND ringfence.state_at(operations, now) = 'unknown'
-  ORDER BY deadline_unix_ms LIMIT $4) AS found)`;
-const FIND = `(SELECT to_jsonb(found) FROM (SELECT ${COLUMNS} FROM ${OPERATIONS}
-  AND principal = $4 AND key = $5 AND cluster = coalesce($6, cluster)
-  ORDER BY cluster <> $1, cluster LIMIT 1 FOR UPDATE OF operations) AS found)`;
+import { storedChange, storedResponse } from "./records.js";
 
 /** An external effect that was claimed, and whose outcome was never recorded. */
 export interface UnknownOperation {
@@ -48,14 +41,12 @@ interface Row extends Omit<UnknownOperation, "stableKey" | "deadline"> {
   fence: number;
   approval: string | null;
   begun: number;
-  state: string;
   deadline_unix_ms: number | null;
-  left_ms: number | null;
 }
 
 export async function listUnknown(engine: Engine, realm: Realm, limit: number): Promise<UnknownOperation[]> {
   checkRange("limit", limit, 1);
-  const rows = await evaluate<Row[]>(engine.pool, LIST, [...scopeOf(engine, realm), limit]);
+  const rows = await find(engine, realm, { max_count: Math.min(limit, 2 ** 31 - 1) });
   return rows.map((row) => {
     const { principal, key, resource, action, reference, deadline_unix_ms: unixMs } = row;
     const deadline = unixMs === null ? null : new Date(unixMs);
@@ -84,45 +75,53 @@ export async function resolveUnknown(
   if (!(settlement instanceof Rejection) && settlement.state === "unknown") {
     throw new TypeError("`outcome` does not say whether the effect happened; use a status below 500");
   }
-  await inTransaction(engine.pool, async (db) => {
-    const row = await evaluate<Row | null>(db, FIND, [
-      ...scopeOf(engine, realm),
-      principal,
-      key,
-      otherCluster,
-    ]);
-    if (!row) throw new Rejection("not_found", "no operation has this principal and idempotency key");
-    const { state, begun, deadline_unix_ms, resource, action, fingerprint, approval } = row;
-    if (state !== "unknown") {
-      throw new Rejection(
-        "invalid_transition",
-        `the operation is ${state}; only an unknown one can be resolved`,
-      );
-    }
-    if (settlement instanceof Rejection && (row.left_ms ?? 0) > 0) {
-      const detail = "the call may still reach the provider; check again after the operation's deadline";
-      throw new Rejection("operation_in_progress", detail, { retry_after_ms: row.left_ms });
-    }
-    const subject = {
-      grant: grantOf(realm, row),
-      journal: realm.cluster,
-      approval: approval === null ? undefined : { operation: approval },
-      ...{ key, resource, action, fingerprint },
-    };
-    const details = { event: "target.resolve", fromState: state, reference: evidence } as const;
-    await settle(
-      db,
-      engine.settings,
-      subject,
-      { verdict: "permitted", begun, deadline_unix_ms },
-      settlement,
-      details,
-    );
+
+  let [row] = await find(engine, realm, { principal, key });
+  // The guard's own cluster can have a record of the same key.
+  if (row && row.cluster !== (otherCluster ?? row.cluster)) {
+    [row] = await find(engine, realm, { cluster: otherCluster, principal, key, with_adopted: false });
+  }
+  if (!row) throw rejectionOf({ verdict: "refused", error: "not_found" });
+
+  const { resource, action, fingerprint } = row;
+  const approval = row.approval === null ? undefined : { operation: row.approval };
+  const subject = { grant: grantOf(realm, row), approval, key, resource, action, fingerprint };
+  const decision = { ...decisionOf(settlement), fromState: "unknown", reference: evidence };
+  const { pool, settings } = engine;
+  const ending = settlement instanceof Rejection ? undefined : settlement;
+  const resolution = call("ringfence.resolve_operation", {
+    cluster: row.cluster,
+    tenant: realm.tenant,
+    principal,
+    key,
+    state: ending?.state ?? "freed",
+    ...(ending && { ...storedResponse(ending.response, settings), ...storedChange(ending) }),
+    reference: evidence,
+    receipt: settings.hasReceipts ? receiptOf(subject, decision) : undefined,
+    begun: row.begun,
+    deadline_unix_ms: row.deadline_unix_ms ?? 0,
+    journal: realm.cluster,
+    now_unix_ms: settings.clock?.(),
   });
+  const refusal = await callAlone<Refusal | null>(pool, resolution).finally(() => engine.activity.note());
+  if (refusal) throw rejectionOf(refusal);
 }
 
-function scopeOf({ settings }: Engine, { cluster, tenant }: Realm): unknown[] {
-  return [cluster, tenant, { now_unix_ms: settings.clock?.() }];
+function rejectionOf({ error, state, left_ms }: Refusal): Rejection {
+  if (error === "not_found")
+    return new Rejection(error, "no operation has this principal and idempotency key");
+  if (error === "operation_in_progress") {
+    const detail = "the call may still reach the provider; check again after the operation's deadline";
+    return new Rejection(error, detail, { retry_after_ms: left_ms });
+  }
+  return new Rejection(error, `the operation is ${state}; only an unknown one can be resolved`);
+}
+
+function find({ pool, settings }: Engine, { cluster, tenant }: Realm, named: Arguments): Promise<Row[]> {
+  return ask(
+    pool,
+    call("ringfence.find_operations", { cluster, tenant, now_unix_ms: settings.clock?.(), ...named }),
+  );
 }
 
 function grantOf({ tenant }: Realm, { cluster, run, principal, lease, fence }: Row): GrantClaims {

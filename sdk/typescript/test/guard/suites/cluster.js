@@ -1,14 +1,31 @@
 // Approvals, `collide` and the comparison with the Rust guard are in tests/e2e/guard/python_sdk.
 import assert from "node:assert/strict";
+import { generateKeyPairSync } from "node:crypto";
 import { mkdtempSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { Guard } from "ringfence/guard";
-import { deliverReceipts } from "../../../dist/guard/cluster/receipts.js";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Guard, migrate } from "ringfence/guard";
+import { Delivery } from "../../../dist/guard/cluster/delivery.js";
+import { signToken } from "../../../dist/guard/cluster/jws.js";
 import { Cluster } from "../../support/cluster.js";
 import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
-import { CREATE, PREVIEW, newKey, serve } from "../support/service.js";
+import { countingPool } from "../support/proxy.js";
+import { CREATE, PREVIEW, TABLE, newKey, serve } from "../support/service.js";
+
+const outbox = async (pool = postgres.pool) =>
+  (await pool.query("TABLE ringfence.outbox ORDER BY number")).rows;
+
+/** Nodes send a heartbeat only every 15 s. */
+async function* withHeartbeats(stream) {
+  for (let next = stream.next(); ;) {
+    const result = await Promise.race([next, sleep(100)]);
+    if (result?.done) return;
+    if (result) next = stream.next();
+    yield result?.value ?? { events: [] };
+  }
+}
 
 export default function cluster() {
   let nodes, target, admin, run;
@@ -58,8 +75,8 @@ export default function cluster() {
     const [other, grant] = leases.map(grantOf);
     const first = { ...CREATE, ...grant, ...newKey() };
     assert.equal(await service.result(first), "200 created");
-    await postgres.pool.query("ALTER FUNCTION ringfence.learn RENAME TO broken");
-    t.after(() => postgres.pool.query("ALTER FUNCTION ringfence.broken RENAME TO learn"));
+    await postgres.pool.query("ALTER FUNCTION ringfence.store_events RENAME TO broken");
+    t.after(() => postgres.pool.query("ALTER FUNCTION ringfence.broken RENAME TO store_events"));
     await acquire(`item/${service.id}y`);
     await until("the failure is reported", () => service.errors.length > 0);
     await revoke(leases[1]);
@@ -101,8 +118,111 @@ export default function cluster() {
     const { guard, id, put } = await serve(t, { client, jwks: undefined });
     await guard.close();
     await put({ ...CREATE, ...grantOf(await acquire(`item/${id}`)) });
-    const request = async () => assert.equal(await deliverReceipts(pool, client, guard), false);
-    assert.equal(await deliverReceipts(pool, { request }, guard), true);
+    async function request(...call) {
+      assert.equal(await new Delivery({ pool }, client, guard).sendBatch(), "claimed");
+      return client.request(...call);
+    }
+    assert.equal(await new Delivery({ pool }, { request }, guard).sendBatch(), "none");
+    assert.deepEqual(await outbox(), []);
+  });
+
+  /** Queues the receipts of three writes, without sending them. */
+  async function queueReceipts(t) {
+    const pool = await postgres.createDatabase(TABLE);
+    const { guard, id, put } = await serve(t, { pool, client: target, jwks: undefined });
+    await guard.close();
+    const grant = grantOf(await acquire(`item/${id}`));
+    for (let writes = 0; writes < 3; writes++) await put({ ...CREATE, ...grant });
+
+    const [paths, errors] = [[], []];
+    function send(batchPath = "/v1/audit/batch", client = target) {
+      function request(method, path, options) {
+        paths.push(path);
+        return client.request(method, path.replace("/v1/audit/batch", batchPath), options);
+      }
+      return new Delivery(
+        { pool, report: (message) => errors.push(message) },
+        { request },
+        guard,
+      ).sendBatch();
+    }
+    return { errors, guard, paths, pool, send };
+  }
+
+  for (const [name, batchPath, requests] of [
+    ["in one request", undefined, 1],
+    ["one by one if the node has no batches", "/v1/absent/batch", 4],
+  ]) {
+    test(`receipts are sent ${name}, and one that the node rejects is set aside`, async (t) => {
+      const { errors, paths, pool, send } = await queueReceipts(t);
+      await pool.query(`UPDATE ringfence.outbox SET body = '{"stage": "wrong"}' WHERE number = 2`);
+      await assert.rejects(send(batchPath, nodes.connect({ token: "invalid" })));
+      assert.equal((await outbox(pool)).length, 3);
+
+      paths.length = 0;
+      assert.deepEqual([await send(batchPath), paths.length], ["none", requests]);
+      const left = (await outbox(pool)).map(({ number, topic }) => `${number} ${topic}`);
+      assert.deepEqual(left, ["2 ringfence/receipts/invalid"]);
+      assert.match(errors.join(), /^receipt 2 is invalid/);
+    });
+  }
+
+  test("signed receipts are sent too, and both claims of the previous release are respected", async (t) => {
+    const { guard, pool, send } = await queueReceipts(t);
+    const [{ body }] = await outbox(pool);
+    const signed = signToken(
+      "ringfence-receipt+jwt",
+      JSON.parse(body),
+      generateKeyPairSync("ed25519").privateKey,
+    );
+    const later = Date.now() + 3_600_000;
+    await pool.query(
+      `INSERT INTO ringfence.outbox (cluster, tenant, topic, body, key, claimant, claimed_until_unix_ms)
+        SELECT $1, 'default', 'ringfence/receipts', $2, * FROM (VALUES ('node ${later}', NULL, NULL),
+          ('rust', 'other', ${later}), ('free', NULL, NULL), ('expired 1', 'other', 1)) AS claims`,
+      [guard.cluster, signed],
+    );
+
+    async function request(...call) {
+      // Each kind of guard must see the claim in its own form.
+      for (const row of (await outbox(pool)).slice(-2)) {
+        assert.ok(row.claimant && row.claimed_until_unix_ms > Date.now());
+        assert.equal(row.key.split(" ")[1], row.claimed_until_unix_ms);
+      }
+      return target.request(...call);
+    }
+    assert.deepEqual([await send(undefined, { request }), await send()], ["more", "claimed"]);
+    assert.deepEqual(
+      (await outbox(pool)).map(({ key }) => key),
+      [`node ${later}`, "rust"],
+    );
+  });
+
+  test("an idle guard sends no query, and its next write notices a replaced database", async (t) => {
+    const direct = await postgres.createDatabase(TABLE);
+    const { pool, count } = await countingPool(t, direct);
+    const client = await nodes.client("target");
+    const fences = client.fences.bind(client);
+    t.mock.method(client, "fences", (options) => withHeartbeats(fences(options)));
+    const { guard, id, result } = await serve(t, { pool, client, jwks: undefined, retentionMs: 1 });
+
+    const old = await acquire(`item/${id}`);
+    const grant = grantOf(old);
+    assert.equal(await result({ ...CREATE, ...grant }), "200 created");
+    await old.release();
+    await acquire(`item/${id}`);
+    // This is longer than the interval of each background task.
+    await until("the guard is idle", async () => (await count(() => sleep(1500))).trips === 0, 20_000);
+    const retained = await direct.query("SELECT FROM ringfence.operations WHERE body IS NOT NULL");
+    assert.deepEqual([await outbox(direct), retained.rowCount], [[], 0]);
+    assert.ok(Date.now() - guard.lastEventAt < 1500);
+
+    // These tables know neither the newer lease, nor that they have replaced others.
+    await direct.query("DROP SCHEMA ringfence CASCADE");
+    await migrate(direct);
+    const stale = { "if-match": '"1"', ...grant };
+    assert.deepEqual([await result(stale), await result(stale)], ["503 busy", "409 stale_fence"]);
+    await until("the receipts are sent", async () => (await outbox(direct)).length === 0);
   });
 
   test("another guard sends leftover receipts, and sets a malformed one aside", async (t) => {

@@ -1,10 +1,9 @@
 // A handler's explicit commit is real, unless its route is `atomic`.
 import assert from "node:assert/strict";
-import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { Rejection } from "ringfence/guard";
-import { inTransaction } from "../../../dist/guard/database/database.js";
+import { inTransaction } from "../../../dist/guard/database/transactions.js";
 import { DELETION, assertDeletesOnceApproved, remove, serveDevices } from "../support/devices.js";
 import { FRAMEWORKS } from "../support/frameworks.js";
 import { APPEND, EFFECT, UPDATE, notesPool, serveHandler, serveNotes, transact } from "../support/notes.js";
@@ -52,12 +51,12 @@ export default function commits() {
         },
       );
     const { agent, etag, guard, id, lease, path, send } = await serveNotes(t, { work, setup });
-    guard.engine.settings.receiptKey = generateKeyPairSync("ed25519").privateKey;
+    guard.engine.settings.hasReceipts = true;
     await send("POST", path, lease(), {});
     await agent(await etag());
 
     const { rows } = await guard.engine.pool.query("SELECT body FROM ringfence.outbox ORDER BY number");
-    const receipts = rows.map(({ body }) => JSON.parse(Buffer.from(body.split(".")[1], "base64url")));
+    const receipts = rows.map(({ body }) => JSON.parse(body));
     const own = receipts.filter(({ resource }) => resource === `note/${id}`);
     assert.deepEqual(
       own.map(({ stage, changes }) => `${stage} ${changes[0].columns}`),

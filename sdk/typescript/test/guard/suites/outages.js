@@ -1,7 +1,8 @@
 // The failures of `pg` and its pool.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { inTransaction, isOutage } from "../../../dist/guard/database/database.js";
+import { isOutage } from "../../../dist/guard/database/database.js";
+import { inTransaction } from "../../../dist/guard/database/transactions.js";
 import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, PREVIEW, ROUTE, newKey, saveThen, serve } from "../support/service.js";

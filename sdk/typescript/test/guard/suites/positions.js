@@ -82,7 +82,7 @@ export default function positions() {
 
       const query = own.query.bind(own);
       t.mock.method(own, "query", (...parameters) =>
-        JSON.stringify(parameters).includes("ringfence.version")
+        JSON.stringify(parameters).includes("begin_read(resource")
           ? Promise.reject(new Error("down"))
           : query(...parameters),
       );

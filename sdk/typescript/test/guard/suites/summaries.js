@@ -1,11 +1,10 @@
 // The route option `summary`. tests/e2e/guard/protected_tables has the content of summaries, which the database makes.
 import assert from "node:assert/strict";
-import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { FinalRejection, Guard, RouteTable } from "ringfence/guard";
-import { inTransaction } from "../../../dist/guard/database/database.js";
+import { inTransaction } from "../../../dist/guard/database/transactions.js";
 import { SCRIPTS } from "../../../dist/guard/database/scripts.js";
 import {
   DELETED,
@@ -136,7 +135,7 @@ export default function summaries() {
     assert.equal(callbacks, 1);
 
     const { guard, send } = await serveDevices(t, options);
-    guard.engine.settings.receiptKey = generateKeyPairSync("ed25519").privateKey;
+    guard.engine.settings.hasReceipts = true;
     assert.equal((await send(PREVIEW)).result, "200 previewed");
     assert.equal((await send()).result, "409 approval_required");
     assert.deepEqual([callbacks, (await pool.query("DELETE FROM ringfence.outbox")).rowCount], [1, 1]);
@@ -315,7 +314,7 @@ export default function summaries() {
     }
   });
 
-  test("a database without summaries fails at startup, and before the handler after a restore", async (t) => {
+  test("an old schema fails at startup, and before the handler after a restore", async (t) => {
     const pool =
       await postgres.createDatabase(`CREATE TABLE devices (id text PRIMARY KEY, name text, secret text);
       CREATE TABLE ports (device text)`);

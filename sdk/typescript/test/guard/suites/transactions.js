@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FinalRejection, Rejection } from "ringfence/guard";
-import { inTransaction } from "../../../dist/guard/database/database.js";
+import { inTransaction } from "../../../dist/guard/database/transactions.js";
 import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, PREVIEW, READ, idOf, newKey, save, saveThen, serve } from "../support/service.js";

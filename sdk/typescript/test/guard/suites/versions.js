@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
-import { inTransaction } from "../../../dist/guard/database/database.js";
+import { inTransaction } from "../../../dist/guard/database/transactions.js";
 import { until } from "../../support/wait.js";
 import { EXPRESS, FASTIFY, FRAMEWORKS, HONO } from "../support/frameworks.js";
 import { postgres } from "../support/postgres.js";
