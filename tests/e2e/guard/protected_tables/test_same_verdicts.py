@@ -37,6 +37,8 @@ NO_COMPACTION = replaced("compact", "RETURN") + replaced("compact_once", "RETURN
 # `changed` and its header list the caller's outdated copies. With `wrote_nothing`, a conflict may be the
 # handler's own write on a connection that the guard cannot mark.
 NEW_MEMBERS, NEW_HEADER = {"changed", "wrote_nothing"}, "ringfence-changed"
+# A write can no longer truncate or alter a table. 0.2.0 noticed this one case, but called it an update.
+REWORDED = {"truncate another table": ".failure.detail:"}
 
 
 def without_news(item):
@@ -64,7 +66,10 @@ def wrong_changed(expected, actual):
 
 def faults(history, reference, traces):
     for number, (episode, expected, actual) in enumerate(zip(history, reference, traces, strict=True), 1):
-        if found := [*differences(expected, without_news(actual)), *wrong_changed(expected, actual)]:
+        found = [*differences(expected, without_news(actual)), *wrong_changed(expected, actual)]
+        if episode.handler in REWORDED:
+            found = [each for each in found if REWORDED[episode.handler] not in each]
+        if found:
             yield "\n  ".join([f"episode {number}: {episode}", *found[:8]])
 
 
@@ -104,8 +109,10 @@ def exercised(history, traces):
         has_run = any("step" in each for each in writes)
 
         for feature, variants in VARIANTS.items():
-            is_used = any(variant.items() <= vars(episode).items() for variant in variants)
-            if is_used and (has_run or episode.disturbance != "none"):
+            used = [variant for variant in variants if variant.items() <= vars(episode).items()]
+            # These are meant to end a write before its handler.
+            may_end_early = feature in ("other grants", "other leases")
+            if any(has_run or may_end_early or "disturbance" in variant for variant in used):
                 yield feature
         if has_run:
             yield from (f"{episode.lease} lease", f"{episode.read} read")

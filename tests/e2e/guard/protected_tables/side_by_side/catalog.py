@@ -11,6 +11,8 @@ from guard.sql.support import Json
 COLUMNS = "id integer PRIMARY KEY, price integer DEFAULT 10, quantity integer DEFAULT 5, updated integer"
 # More rows than a write locks or lists one by one. All episodes share them.
 MANY = "id BETWEEN 90001 AND 90070"
+# Enough rows that a person's statement is recorded at once.
+BULK, BULK_IDS = "id BETWEEN 90001 AND 90300", "generate_series(90001, 90300)"
 LATER_PARTITIONS = 100_000
 SHOP = f"""
     CREATE TABLE notes ({COLUMNS}); CREATE TABLE products ({COLUMNS}); CREATE TABLE logs ({COLUMNS});
@@ -24,7 +26,7 @@ SHOP = f"""
     CREATE INDEX ON labels (product); CREATE INDEX ON parts (product);
 
     INSERT INTO notes SELECT 10 * episode + place FROM generate_series(1, {{episodes}}) AS episode,
-        generate_series(1, 2) AS place UNION ALL SELECT generate_series(90001, 90070);
+        generate_series(1, 2) AS place UNION ALL SELECT generate_series(90001, 91000);
     INSERT INTO products TABLE notes; INSERT INTO events TABLE notes;
     INSERT INTO logs TABLE notes; INSERT INTO sessions TABLE notes;
     INSERT INTO parts SELECT id, id / 10 * 10 + 1 FROM notes WHERE id < 90000;
@@ -60,6 +62,7 @@ EDIT_OTHER_PART = "UPDATE parts SET shelf = {value} WHERE id = {next}"
 EDIT_PARTS = "UPDATE parts SET shelf = {value} WHERE product = {row}"
 MOVE_PART = "UPDATE parts SET product = {next} WHERE id = {next}"
 EDIT_LOG = "UPDATE logs SET price = {value} WHERE id = {row}"
+DISABLE, ENABLE = "ALTER TABLE {table} DISABLE TRIGGER USER", "ALTER TABLE {table} ENABLE TRIGGER USER"
 
 # The steps of a handler that are not SQL.
 COMMIT, NEST, DECLINE, DECLINE_NESTED = "commit", "nest", "decline", "decline nested"
@@ -72,6 +75,16 @@ HANDLERS = {
     "edit the next row": [EDIT_NEXT],
     "edit two rows": [EDIT, EDIT_NEXT],
     "edit many rows": [EDIT_MANY],
+    "edit the next row first": [EDIT_NEXT, EDIT],
+    "edit very many rows": [f"{EDIT} OR {BULK}"],
+    "edit and keep the next row": [EDIT, KEEP.replace("{row}", "{next}")],
+    "edit and delete": [EDIT, DELETE],
+    "edit and touch": [EDIT, TOUCH],
+    "edit and sell": [EDIT, SELL],
+    "edit and add a label": [EDIT, "INSERT INTO labels VALUES ({row})"],
+    "edit without triggers": [EDIT, f"{DISABLE}; {EDIT_NEXT}; {ENABLE}"],
+    "make constraints immediate": ["SET CONSTRAINTS ALL IMMEDIATE", EDIT, EDIT_NEXT],
+    "reset all settings": [EDIT, "RESET ALL"],
     "sell": [SELL],
     "sell and edit": [SELL, EDIT],
     "touch": [TOUCH],
@@ -121,6 +134,17 @@ LEASES = {
     "many rows": {"{prefix}/{subject}": "x"} | {f"{{prefix}}/{90001 + n}": "x" for n in range(40)},
 }
 
+# The claims by which a grant differs from the common one. `entry` has those of each scope.
+GRANTS: dict[str, Json] = {
+    "plain": {},
+    "expired": {"exp": 1},
+    "proposing": {"authority": "propose"},
+    "own action": {"entry": {"a": ["put"]}},
+    "other action": {"entry": {"a": ["delete"]}},
+    "approval of another action": {"entry": {"apr": ["delete"]}},
+    "compact": {"groups": [{"s": "offer", "m": "x", "n": ["1", "2"]}]},
+}
+
 # The members by which a route's attempts differ from the common one. None removes a member.
 UNPROTECTED: Json = {"compare": None, "check_tables": None}
 EFFECT: Json = {"deadline_ms": 600_000}
@@ -136,6 +160,7 @@ ROUTES: dict[str, Json] = {
     "disregards sales": {"disregards_independent": True},
     "further action": {"further_actions": ["publish"]},
     "create": {"resource": "{prefix}", "action": "create"},
+    "create by ID": {"action": "create"},
     "collection": {"resource": "{prefix}", "action": "post"},
     "padded ID": {"resource": "{prefix}/0{row}"},
     "own version": UNPROTECTED | {"check_positions": None},
@@ -151,6 +176,8 @@ POLICIES: dict[str, list[Json]] = {
     "hold edits": [{"apr": True, "a": ["edit"]}],
     "hold deletions": [{"apr": True, "a": ["delete"]}],
     "hold creations": [{"apr": True, "a": ["create"]}],
+    "hold edits by a pattern": [{"apr": True, "a": ["Edit"], "p": "*/*"}],
+    "hold all but edits": [{"apr": False, "a": ["edit", "put"]}, {"apr": True}],
     "deny edits": [{"apr": True, "a": ["edit"], "deny": True}],
     "deny deletions": [{"apr": True, "a": ["delete"], "deny": True}],
 }
@@ -186,6 +213,10 @@ def person(sql: str, table: str | None = None, feature: str = "people") -> Distu
     return Disturbance(feature, sql, table=table, moments=(*BEFORE_ADMISSION, *DURING_WRITE, *SPANS))
 
 
+def in_bulk(sql: str, table: str | None = None) -> Disturbance:
+    return person(sql, table, "people in bulk")
+
+
 def ddl(sql: str, repair: str = "SELECT", table: str | None = None, feature: str = "DDL") -> Disturbance:
     return Disturbance(feature, sql, table=table, repair=repair)
 
@@ -195,7 +226,6 @@ def exclusive_ddl(sql: str, repair: str = "SELECT", table: str | None = None) ->
     return Disturbance("DDL", sql, table=table, repair=repair, moments=BEFORE_ADMISSION)
 
 
-DISABLE, ENABLE = "ALTER TABLE {table} DISABLE TRIGGER USER", "ALTER TABLE {table} ENABLE TRIGGER USER"
 DISTURBANCES = {
     "none": Disturbance("none", "SELECT", moments=("after the read",)),
     "edit": person(EDIT),
@@ -214,21 +244,34 @@ DISTURBANCES = {
     "moved part": person(MOVE_PART, "products"),
     "edit in a partition": person(EDIT.replace("{table}", "first_events"), "events", "partitions"),
     "edit as a subscriber": person(f"SELECT become_subscriber(); {EDIT}"),
-    "bulk edit": person(EDIT_MANY, feature="people in bulk"),
-    "bulk edit of others": person(f"{EDIT_NEXT} OR {MANY}", feature="people in bulk"),
-    "bulk sale": person(f"{SELL} OR {MANY}", "products", "people in bulk"),
-    "bulk touch": person(f"{TOUCH} OR {MANY}", "products", "people in bulk"),
-    "bulk edit that keeps the row": person(
-        f"UPDATE {{table}} SET price = CASE id WHEN {{row}} THEN price ELSE {{value}} END "
-        f"WHERE id = {{row}} OR {MANY}",
-        feature="people in bulk",
+    "bulk edit": in_bulk(f"{EDIT} OR {BULK}"),
+    "bulk edit of others": in_bulk(f"{EDIT_NEXT} OR {BULK}"),
+    "bulk edit of others, then an edit": in_bulk(f"{EDIT_NEXT} OR {BULK}; {EDIT}"),
+    "undone bulk edit, then a sale": in_bulk(f"SAVEPOINT own; {EDIT} OR {BULK}; ROLLBACK TO own; {SELL}"),
+    "bulk edit as a subscriber": in_bulk(f"SELECT become_subscriber(); {EDIT} OR {BULK}"),
+    "bulk edit of all rows": in_bulk("UPDATE {table} SET price = {value}", "notes"),
+    "bulk edit that keeps the row": in_bulk(
+        "UPDATE {table} SET price = CASE id WHEN {row} THEN price ELSE {value} END WHERE id = {row} OR "
+        + BULK
     ),
-    "bulk labels": person(
-        f"INSERT INTO labels SELECT id FROM products WHERE id = {{row}} OR {MANY}",
+    "bulk sale": in_bulk(f"{SELL} OR {BULK}", "products"),
+    "bulk touch": in_bulk(f"{TOUCH} OR {BULK}", "products"),
+    "bulk upsert": in_bulk(
+        "INSERT INTO {table} SELECT {new} UNION ALL SELECT id FROM {table} WHERE id = {row} OR "
+        + BULK
+        + " ON CONFLICT (id) DO UPDATE SET price = {value}"
+    ),
+    "bulk replacement": in_bulk(
+        f"{DELETE} OR {BULK}; INSERT INTO {{table}} SELECT {{row}} UNION SELECT {BULK_IDS}"
+    ),
+    "bulk labels": in_bulk(f"INSERT INTO labels SELECT {{row}} UNION SELECT {BULK_IDS}", "products"),
+    "bulk labels without a parent": in_bulk(
+        f"INSERT INTO labels SELECT {{row}} UNION SELECT nullif({BULK_IDS}, 90001)", "products"
+    ),
+    "bulk move of labels": in_bulk(
+        f"INSERT INTO labels SELECT -{BULK_IDS}; UPDATE labels SET product = {{row}} WHERE product < 0",
         "products",
-        "people in bulk",
     ),
-    "bulk deletion": person("DELETE FROM {table} WHERE id IN ({row}, {next})", feature="people in bulk"),
     "rival": Disturbance("rivals", action="write_as_rival"),
     "rival's effect": Disturbance("rivals", action="claim_as_rival"),
     "newer lease": Disturbance("fences", action="present_newer_lease"),

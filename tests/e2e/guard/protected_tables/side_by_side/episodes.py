@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, TypeVar
 
-from .catalog import AFTER_COMMIT, COMMIT, DISTURBANCES, HANDLERS, PREFIXES
+from .catalog import AFTER_COMMIT, COMMIT, DISTURBANCES, GRANTS, HANDLERS, PREFIXES
 
 T = TypeVar("T")
 
@@ -24,19 +24,28 @@ class Episode:
     # How the database knows the lease: `not at all`, `announced` or `presented`.
     known: str = "presented"
     is_renewed: bool = True
+    grant: str = "plain"
     read: str = "direct"
+    # Whether the agent repeats its direct read just before the admission, and keeps any approval.
+    reads_again: bool = False
     route: str = "plain"
     policy: str | None = None
     handler: str = "edit"
     checks_early: bool = False
     disturbance: str = "none"
     moment: str = "after the read"
-    # A further write: `retry`, `next save`, `late rival` or `new read`.
+    # A further write: `retry`, `other command`, `next save`, `late rival` or `new read`.
     sequel: str | None = None
 
     def __repr__(self) -> str:
         chosen = (each.name for each in fields(self) if getattr(self, each.name) != each.default)
         return f"Episode({', '.join(f'{name}={getattr(self, name)!r}' for name in chosen)})"
+
+    @property
+    def expects_approval(self) -> bool:
+        if self.policy == "hold deletions":
+            return "delete" in self.handler
+        return self.policy is not None and self.policy != "hold all but edits" and "deny" not in self.policy
 
     @property
     def may_compact(self) -> bool:
@@ -47,11 +56,14 @@ def each_of(name: str, *values: str, **common: Any) -> list[dict[str, Any]]:
     return [common | {name: value} for value in values]
 
 
+EDIT_DURING_APPROVAL = {"disturbance": "edit", "moment": "before the admission"}
 # For each feature, the ways in which an episode uses it.
 VARIANTS = {
     "approvals": [
         *each_of("route", "plain", "effect", "unprotected effect", "further action", policy="approval"),
         {"policy": "approval", "read": "If-Match"},
+        *each_of("policy", "approval", "hold edits", reads_again=True, **EDIT_DURING_APPROVAL),
+        {"policy": "hold all", "route": "summary", "reads_again": True, **EDIT_DURING_APPROVAL},
         {"policy": "approval", "disturbance": "withdrawal"},
         {
             "policy": "approval",
@@ -62,6 +74,8 @@ VARIANTS = {
     ],
     "rules on rows": [
         *each_of("policy", "hold edits", "deny edits", "hold deletions"),
+        *each_of("policy", "hold edits by a pattern", "hold all but edits"),
+        {"policy": "deny deletions", "handler": "edit and delete"},
         *each_of("policy", "hold deletions", "deny deletions", handler="delete", lease="shop"),
         {"policy": "hold edits", "handler": "touch", "table": "products"},
         {"policy": "hold creations", "handler": "insert", "route": "create", "lease": "subtree"},
@@ -84,12 +98,25 @@ VARIANTS = {
         *each_of("lease", "shared row", "shared subtree"),
     ],
     "other leases": each_of("lease", "two rows", "many rows", "job", "only shared", "another row"),
+    "other grants": each_of("grant", *(name for name in GRANTS if name != "plain")),
     "other routes": [
+        {"route": "create by ID", "disturbance": "edit", "moment": "after the read"},
         *each_of("route", "own version", "business key", "direct", "alone", "further action"),
         *each_of("route", "collection", "padded ID", lease="subtree"),
     ],
-    "other handlers": each_of("handler", "edit twice", "nothing", "keep the values", "decline"),
+    "other handlers": [
+        *each_of("handler", "edit twice", "nothing", "keep the values", "decline", "reset all settings"),
+        *each_of("handler", "make constraints immediate", "edit and delete"),
+    ],
     "several rows": [
+        *each_of("handler", "edit the next row first", "edit very many rows", lease="subtree"),
+        *each_of(
+            "handler",
+            "edit two rows",
+            "edit and keep the next row",
+            lease="subtree",
+            disturbance="edit of the next row",
+        ),
         *each_of("handler", "edit two rows", "edit the next row", "edit many rows", lease="subtree"),
         *each_of("lease", "row", "two rows", handler="edit two rows"),
     ],
@@ -104,19 +131,26 @@ VARIANTS = {
         *each_of("lease", "shop", "row", handler="delete", table="products"),
     ],
     "child tables": [
-        *each_of("handler", "edit a part", "edit with its parts", "add a part", table="products"),
+        *each_of(
+            "handler",
+            "edit a part",
+            "edit with its parts",
+            "add a part",
+            "edit and add a label",
+            table="products",
+        ),
         *each_of("handler", "move a part", "add a part without a parent", table="products", lease="subtree"),
     ],
-    "ignored columns": [{"handler": "touch", "table": "products"}],
+    "ignored columns": each_of("handler", "touch", "edit and touch", table="products"),
     "independent columns": [
         *each_of("handler", "edit", "sell", route="disregards sales", table="products", disturbance="sale"),
-        *each_of("handler", "sell", "sell and edit", table="products"),
+        *each_of("handler", "sell", "sell and edit", "edit and sell", table="products"),
     ],
     "unprotected tables": [
         *each_of("handler", "edit a log", "edit only a log", "add a log", "edit a session"),
         {"handler": "edit a new table", "disturbance": "new table", "moment": "after the admission"},
         {"handler": "edit a new table", "disturbance": "new table", "moment": "after the read"},
-        *each_of("handler", "truncate a protected table", "truncate another table"),
+        *each_of("handler", "truncate a protected table", "truncate another table", "edit without triggers"),
     ],
     "nested writes": each_of("handler", "nest", "nest first", "nest and decline that", lease="subtree"),
     "handler commits": [
@@ -153,11 +187,14 @@ def disturbed(rng: random.Random, name: str, **chosen: Any) -> Episode:
         lease=rng.choice(["row", "row", "subtree", "subtree", "optimistic"]),
         known=rng.choice(["presented"] * 4 + ["announced", "not at all"]),
         read=rng.choice(READS),
+        reads_again=rng.random() < 0.15,
         route=rng.choice(["plain"] * 4 + ["checked at the end", "account", "atomic"]),
         checks_early=rng.random() < 0.5,
         disturbance=name,
         moment=rng.choice(disturbance.moments),
-        sequel=rng.choice([None, None, None, "retry", "next save", "late rival", "new read"]),
+        sequel=rng.choice(
+            [None, None, None, "retry", "other command", "next save", "late rival", "new read"]
+        ),
     )
     episode = replace(episode, **chosen)
 

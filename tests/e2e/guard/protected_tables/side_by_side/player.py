@@ -19,15 +19,16 @@ from ..shop import direct_read, position
 from ..support import version
 from .calls import ReleasedCalls
 from .catalog import (
+    BULK,
     DISTURBANCES,
     DURING_WRITE,
     EDIT,
     EDIT_NEXT,
     EFFECT,
+    GRANTS,
     HANDLERS,
     LATER_PARTITIONS,
     LEASES,
-    MANY,
     POLICIES,
     PREFIXES,
     PROTECT,
@@ -47,7 +48,7 @@ OWN_ROWS = " UNION ALL ".join(
     for table in (*PREFIXES, "parts", "offers", "logs", "sessions")
 )
 ROWS = f"""SELECT ARRAY({OWN_ROWS} UNION ALL SELECT concat_ws(' ', 'many', sum(price), sum(quantity))
-    FROM {{table}} WHERE {MANY} ORDER BY 1)"""
+    FROM {{table}} WHERE {BULK} ORDER BY 1)"""
 RECORDS = """SELECT coalesce(jsonb_agg(record ORDER BY key), '[]') FROM (
     SELECT key, fingerprint, resource, action, business_key, state, outcome, run, lease, fence, begun,
         approval, reference, status, headers, body, without_answer, changed_to, changed_fields, account,
@@ -112,11 +113,12 @@ class Player:
 
         attempt = self.attempt(self.seen)
         # A person can act while the approver decides, but does not disturb the dry run.
-        if self.episode.policy in ("approval", "hold all", "hold edits", "hold creations") or (
-            self.episode.policy == "hold deletions" and self.episode.handler == "delete"
-        ):
+        if self.episode.expects_approval:
             attempt = self.approve(attempt)
         self.reach("before the admission")
+        if self.episode.reads_again:
+            self.seen = self.read(self.stage.agent) | {"general": self.seen["general"]}
+            attempt |= self.attempt(self.seen) | {"key": attempt["key"]}
         last = self.send(attempt, is_disturbed=True)
 
         for moment in (*DURING_WRITE, "after the write"):
@@ -146,7 +148,9 @@ class Player:
         return {"general": listed, "direct": direct, "version": direct.partition(";")[2].partition("=")[0]}
 
     def claims(self) -> Json:
-        claims, policy = self.grant.claims, self.episode.policy
+        claims, policy = self.grant.claims | GRANTS[self.episode.grant], self.episode.policy
+        members = claims.pop("entry", {})
+        claims["scopes"] = [entry | members for entry in claims["scopes"]]
         if policy:
             claims["scopes"] = [entry | {"apr": ["*"]} for entry in claims["scopes"]]
         if policy and POLICIES[policy]:
@@ -218,6 +222,8 @@ class Player:
         agent, sequel = self.stage.agent, self.episode.sequel
         if sequel == "retry":
             self.send(attempt, is_disturbed=False)
+        elif sequel == "other command":
+            self.send(attempt | {"fingerprint": "other"}, is_disturbed=False)
         elif sequel == "late rival":
             self.save(self.stage.other, self.as_rival(self.seen))
         elif sequel == "new read":
