@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 
 import psycopg
 
-from guard.protected_tables.support import CONCLUDE, SCHEMA_0_1_5, admit, begin, request, version
+from guard.protected_tables.support import CONCLUDE, SCHEMA_0_1_5, admit, request, version
 from guard.sql.grants import COMPLETE
 from guard.sql.support import migrations, value
 from harness import Postgres
@@ -22,6 +22,7 @@ WRITES_PER_TURN = 32
 PROTECT = "SELECT ringfence.protect('items', 'item/{id}')"
 INDEPENDENT = "SELECT ringfence.protect('items', 'item/{{id}}', independent => '{{{column}}}')"
 UPDATE = "UPDATE items SET version = version + 1 WHERE id = %s"
+RECORDS_SIZE = "SELECT pg_total_relation_size('ringfence.changes')"
 
 UNPROTECTED = migrations("000*") + migrations("001[01]*")
 PROTECTED = migrations() + PROTECT
@@ -101,28 +102,37 @@ def report_positions(postgres: Postgres, rounds: int) -> None:
         report(name, before, costs)
 
 
-def update_all(table: Table, compacts: bool) -> float:
-    """Return PostgreSQL's CPU time in milliseconds, and restore the table."""
+def update_many(table: Table, condition: str) -> float:
+    """Return PostgreSQL's CPU time per row in microseconds. The vacuum afterwards stands for autovacuum."""
     database, backend = table.database, [table.database.info.backend_pid]
-    begin(database, "READ COMMITTED", compacts)
     before_ms = cpu_ms(backend)
-    database.execute("UPDATE items SET title = 'new'")
+    rows = database.execute(f"UPDATE items SET version = version + 1 WHERE {condition}").rowcount
     used_ms = cpu_ms(backend) - before_ms
-    database.execute("ROLLBACK")
-    database.execute("VACUUM")
-    return used_ms
+    database.execute("VACUUM items, ringfence.changes" if table.is_protected else "VACUUM items")
+    return used_ms * 1000 / rows
 
 
 def report_bulk(postgres: Postgres, rows: int, rounds: int) -> None:
-    """One transaction in 16 also compacts the change records, so that case has its own row."""
-    plain, protected = (Table(postgres, each, rows) for each in (UNPROTECTED, PROTECTED))
-    with plain.database, protected.database:
-        cases = (plain, False), (protected, False), (protected, True)
-        times = [[update_all(*case) * 1000 / rows for case in cases] for _ in range(rounds)]
+    """Commit one update after another, so that the later ones compact the records of the earlier ones."""
+    sizes = []
+    for name, (table_rows, condition) in {
+        "all rows": (rows, "true"),
+        "half of the rows": (2 * rows, f"id <= {rows}"),
+    }.items():
+        plain, protected = (Table(postgres, each, table_rows) for each in (UNPROTECTED, PROTECTED))
+        times, megabytes = [], []
+        with plain.database, protected.database:
+            for _ in range(2 * rounds):
+                times.append([update_many(table, condition) for table in (plain, protected)])
+                megabytes.append(value(protected.database, RECORDS_SIZE) / 1e6)
 
-    baseline, *others = zip(*times, strict=True)
-    for name, costs in zip(("Bulk update", "Bulk update that compacts"), others, strict=True):
-        print_row(name, "CPU time of PostgreSQL per row", baseline, costs, "µs")
+        for turns, chosen in {"first": times[:1], "later": times[rounds:]}.items():
+            baseline, costs = zip(*chosen, strict=True)
+            print_row(
+                f"Bulk update of {name}, {turns}", "CPU time of PostgreSQL per row", baseline, costs, "µs"
+            )
+        sizes.append(f"{name}: {megabytes[rounds - 1]:.1f} and {megabytes[-1]:.1f} MB")
+    print(f"\nChange records after {rounds} and {2 * rounds} updates of {'; of '.join(sizes)}")
 
 
 def main() -> None:
@@ -131,6 +141,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=100_000, help="Rows per bulk update. Default: 100000.")
     parser.add_argument("--people", action="store_true", help="Measure only a person's transaction.")
     parser.add_argument("--positions", action="store_true", help="Compare only that with migration 19.")
+    parser.add_argument("--bulk", action="store_true", help="Measure only the bulk updates.")
     arguments = parser.parse_args()
     rounds = arguments.rounds
     with closing(Postgres(fsync=True)) as postgres:
@@ -139,6 +150,9 @@ def main() -> None:
 
         print("| Writer | Per write | Unprotected | Protected | Ratio (range of rounds) |")
         print("| --- | --- | --- | --- | --- |")
+        if arguments.bulk:
+            return report_bulk(postgres, arguments.rows, rounds)
+
         setups = UNPROTECTED, PROTECTED
         plain, current, released = compare_sql(
             postgres, Table.write_as_person, rounds, *setups, SCHEMA_0_1_5 + PROTECT

@@ -84,6 +84,38 @@ BEGIN
     RETURN NULL;
 END $$;
 
+CREATE FUNCTION ringfence.needs_row_trigger(setting text, relation regclass) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    state text := current_setting(setting, true);
+    counted text;
+    is_first boolean;
+    is_replica boolean;
+    may_be_outdated boolean;
+BEGIN
+    IF state = 'skipping' THEN
+        RETURN false;
+    ELSIF current_setting('ringfence.depth', true) <> '' THEN
+        RETURN true;
+    END IF;
+    counted := set_config('ringfence.counted_rows', concat(current_setting('ringfence.counted_rows', true), '.'), true);
+    IF (state = 'recorded' OR octet_length(counted) > 256) IS NOT TRUE THEN
+        RETURN true;
+    END IF;
+    counted := set_config('ringfence.counted_rows', '', true);
+
+    is_first := state IS DISTINCT FROM 'recorded';
+    is_replica := current_setting('session_replication_role') = 'replica';
+    may_be_outdated := is_first AND current_setting('transaction_isolation') <> 'read committed';
+
+    RETURN set_config(setting, CASE WHEN NOT (is_first AND is_replica)
+        AND 3 = (SELECT count(*) FROM pg_catalog.pg_trigger WHERE tgrelid = relation AND starts_with(tgname, 'ringfence_statement_')
+            AND (tgenabled = 'A' OR (tgenabled = 'O' AND NOT is_replica)) AND NOT (may_be_outdated AND xmax <> 0))
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_inherits WHERE inhrelid = relation OR (is_first AND inhparent = relation))
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_attribute
+            WHERE attrelid = relation AND attnum > 0 AND (attgenerated = 'v' OR (may_be_outdated AND xmax <> 0)))
+        THEN 'skipping' ELSE '' END, true) = '';
+END $$;
+
 CREATE FUNCTION ringfence.database_identity() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
     database_oid text := (SELECT oid FROM pg_database WHERE datname = current_database());
@@ -339,6 +371,18 @@ BEGIN
         HINT = 'If agents may change a column unchecked, such as the time of the last login, list it in `ignore`.';
 END $$;
 
+CREATE FUNCTION ringfence.changed_items_source(relation regclass, ignore text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT 'nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
+            WHEN atttypid = ANY ('{bool, int2, int4, int8, uuid, date, timestamp, timestamptz, bytea}'::regtype[])
+                THEN 'new."%1$s" IS DISTINCT FROM old."%1$s"'
+            WHEN atttypid = ANY ('{text, varchar}'::regtype[]) THEN 'new."%1$s" COLLATE "C" IS DISTINCT FROM old."%1$s"'
+            ELSE 'record_image_ne(ROW(new."%1$s"), ROW(old."%1$s"))' END, replace(attname, '"', '""')),
+        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}'')'
+    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid
+    WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped AND attname <> ALL (ignore));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.changes_of(
     attempt jsonb, of_resource text, is_new boolean, read_version text, seen txid_snapshot, of_writer uuid, was_absent boolean DEFAULT false
 ) RETURNS jsonb LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
@@ -494,6 +538,36 @@ BEGIN
         SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight))
         FROM ringfence.newest_changes(records, NULL) AS part)
     FROM summed;
+END $$;
+
+CREATE FUNCTION ringfence.compact_superseded(resources text[], items text[], independent boolean) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM ringfence.merge_superseded(resources, items, independent);
+    ELSIF current_setting('transaction_isolation') = 'repeatable read' AND ringfence.state('has_compacted') IS NULL THEN
+        PERFORM ringfence.set_state('has_compacted', 'on');
+        BEGIN
+            PERFORM ringfence.merge_superseded(resources, items, independent);
+        EXCEPTION WHEN serialization_failure THEN
+            RETURN;
+        END;
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.merge_superseded(resources text[], items text[], independent boolean) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    last_id bigint := txid_snapshot_xmax(txid_current_snapshot());
+BEGIN
+    WITH merged AS (
+        DELETE FROM ringfence.changes WHERE ctid = ANY (ARRAY(SELECT ctid FROM ringfence.changes
+            WHERE resource = ANY (resources) AND transaction_id <= last_id AND transaction_id <> own_id
+                AND changed <@ items AND is_independent IS NOT DISTINCT FROM independent
+            LIMIT 1000 + 16 * cardinality(resources) FOR UPDATE SKIP LOCKED))
+        RETURNING resource, weight, coalesce(newest_merged_id, transaction_id) AS id, changed_at)
+    INSERT INTO ringfence.changes (resource, weight, transaction_id, is_independent, newest_merged_id, changed, changed_at)
+    SELECT resource, sum(weight), own_id, independent, max(id), '{}', min(changed_at) FROM merged GROUP BY resource;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.with_match(attempt jsonb, verdict jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
@@ -825,8 +899,7 @@ CREATE OR REPLACE FUNCTION ringfence.append_change(
 DECLARE
     own_id bigint := txid_current();
     run text := ringfence.current_run();
-    actor text := CASE WHEN run IS NULL THEN
-        coalesce(left(ringfence.state('actor'), 128), nullif(current_setting('role'), 'none'), session_user) END;
+    actor text := CASE WHEN run IS NULL THEN ringfence.actor() END;
     appended text := ringfence.state('appended');
     ignored boolean;
 BEGIN
@@ -2530,6 +2603,90 @@ BEGIN
     PERFORM ringfence.set_state(name, '') FROM jsonb_object_keys(ringfence.saved_write()) AS name;
 END $$;
 
+CREATE FUNCTION ringfence.bulk_query(of_relation regclass, operation text, row_count bigint) RETURNS text LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    recorder record;
+    key record;
+    may_lack_key boolean;
+    is_plain text := 'former IS NULL AND is_independent IS NULL';
+BEGIN
+    SELECT * INTO recorder FROM ringfence.installed_recorders() WHERE relation = of_relation;
+    IF NOT ringfence.has_same_key(of_relation, recorder.number, recorder.family, recorder.columns) THEN
+        RETURN NULL;
+    END IF;
+    key := ringfence.key_of(of_relation, recorder.family, recorder.columns);
+
+    IF strpos(key.pattern, '(.+)') > 0 THEN
+        is_plain := format('%s AND cardinality(string_to_array(resource, ''/'')) = %s', is_plain, cardinality(string_to_array(recorder.family, '/')));
+    END IF;
+    may_lack_key := EXISTS (SELECT FROM pg_attribute WHERE attrelid = of_relation AND attname = ANY (recorder.columns) AND NOT attnotnull);
+
+    RETURN format($query$
+        WITH changed_rows AS MATERIALIZED (%1$s),
+        checked AS (SELECT NOT EXISTS (SELECT FROM changed_rows WHERE %7$L AND (resource IS NULL OR lacked_key)) AS has_keys),
+        common AS (SELECT changed FROM changed_rows WHERE %2$L::bigint IS NOT NULL AND %3$s GROUP BY changed HAVING count(*) >= %2$L),
+        others AS NOT MATERIALIZED (SELECT * FROM changed_rows WHERE (%2$L::bigint IS NOT NULL AND changed = (TABLE common) AND %3$s) IS NOT TRUE),
+        inserted AS (
+            INSERT INTO ringfence.changes (resource, is_independent, changed, weight, transaction_id, actor, changed_at)
+            SELECT *, 1, %4$s, %5$L, (SELECT clock_timestamp())
+            FROM (SELECT resource, is_independent, changed FROM others
+                UNION ALL SELECT former, NULL, changed FROM changed_rows WHERE former IS NOT NULL) AS records
+            WHERE (TABLE checked))
+        SELECT has_keys, CASE WHEN has_keys THEN ARRAY[
+            (SELECT ringfence.check_mark(resource) IS NULL FROM changed_rows LIMIT 1),
+            (SELECT ringfence.append_change(%6$L, changed => changed) IS NULL FROM common),
+            (SELECT count(ringfence.compact_superseded(resources, changed, is_independent)) > 0 FROM (
+                SELECT array_agg(resource) AS resources, changed, is_independent
+                FROM (SELECT * FROM others WHERE hashtextextended(resource, %4$s) & 3 = 0 LIMIT 1000000) AS share
+                GROUP BY changed, is_independent) AS alike)] END
+        FROM checked$query$,
+        ringfence.changed_rows_query(of_relation, operation, key.old_name, key.new_name, recorder.ignore, recorder.independent),
+        CASE operation WHEN 'UPDATE' THEN ringfence.nearly_all_rows(of_relation, recorder.number, row_count) END,
+        is_plain, txid_current(), ringfence.actor(), recorder.family, may_lack_key);
+END $$;
+
+CREATE FUNCTION ringfence.changed_rows_query(relation regclass, operation text, old_name text, new_name text, ignore text[], independent text[])
+RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    label text := (SELECT relname FROM pg_class WHERE oid = relation);
+    one_side constant text := 'SELECT %s AS resource, %L::text[] AS changed, NULL::boolean AS is_independent, NULL::text AS former, '
+        'false AS lacked_key FROM %s';
+BEGIN
+    IF operation = 'INSERT' THEN
+        RETURN format(one_side, new_name, ARRAY['inserted ' || label], 'new_rows AS new');
+    ELSIF operation = 'DELETE' THEN
+        RETURN format(one_side, old_name, ARRAY['deleted ' || label], 'old_rows AS old');
+    END IF;
+
+    RETURN format($query$
+        SELECT resource, changed, CASE WHEN %1$L::text[] <> '{}' AND former = resource AND changed <@ %1$L THEN true END AS is_independent,
+            nullif(former, resource) AS former, former IS NULL AS lacked_key
+        FROM (
+            SELECT %2$s AS resource, %3$s AS former, %4$s AS changed
+            FROM (SELECT row_number() OVER () AS "ringfence place", * FROM old_rows) AS old
+            FULL JOIN (SELECT row_number() OVER () AS "ringfence place", * FROM new_rows) AS new USING ("ringfence place") OFFSET 0) AS pairs
+        WHERE changed IS NOT NULL$query$,
+        ARRAY(SELECT concat('updated ', label, '.', name) FROM unnest(independent) AS name),
+        new_name, old_name, ringfence.changed_items_source(relation, ignore));
+END $$;
+
+CREATE FUNCTION ringfence.nearly_all_rows(relation regclass, table_number integer, row_count bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    all_rows bigint;
+BEGIN
+    IF row_count < 1000 OR current_setting('transaction_isolation') = 'serializable' OR row_security_active(relation)
+        OR NOT has_table_privilege(relation, 'SELECT')
+        OR NOT has_schema_privilege((SELECT relnamespace FROM pg_class WHERE oid = relation), 'USAGE')
+        OR ARRAY[table_number] <> ARRAY(SELECT number FROM ringfence.protected_tables
+            WHERE is_parent AND family = (SELECT family FROM ringfence.protected_tables WHERE number = table_number))
+    THEN
+        RETURN NULL;
+    END IF;
+
+    EXECUTE format('SELECT count(*) FROM (SELECT FROM ONLY %s LIMIT %s) AS counted', relation, row_count + row_count / 50) INTO all_rows;
+    RETURN CASE WHEN all_rows * 0.99 <= row_count THEN greatest(ceil(all_rows * 0.99), 1000) END;
+END $$;
+
 CREATE FUNCTION ringfence.folded_name(of_name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT lower(regexp_replace(of_name COLLATE "C", '[^A-Za-z0-9]', '', 'g'))
 $$;
@@ -2563,6 +2720,17 @@ BEGIN
     END IF;
 END $$;
 
+CREATE FUNCTION ringfence.has_same_key(relation regclass, table_number integer, family text, columns text[]) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF (columns <@ ringfence.columns_of(relation)) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    RETURN EXISTS (SELECT FROM pg_proc, ringfence.key_of(relation, family, columns) AS key
+        WHERE oid = to_regproc('ringfence.record_' || table_number) AND strpos(prosrc, ':= ' || key.new_name || ';') > 0);
+EXCEPTION WHEN SQLSTATE 'RF400' THEN
+    RETURN false;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.recorder_source(
     relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
 ) RETURNS text LANGUAGE plpgsql AS $$
@@ -2591,8 +2759,8 @@ DECLARE
             || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
         FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
         WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
-    body text := format($body$
-        DECLARE
+    record_one_row text := format($row$
+        <<one_row>> DECLARE
             operation text := TG_OP;
             independent text;
             old_resource text;
@@ -2600,14 +2768,11 @@ DECLARE
             has_read_keys boolean;
             has_changed boolean;
             changed text[];
-            ignored boolean;
         BEGIN
             IF operation = 'UPDATE' THEN
                 %5$s
                 IF NEW *= OLD THEN
-                    IF NOT (ringfence.notes_all_rows() OR ringfence.has_summary() OR ringfence.is_sealed()) AND has_changed IS NULL THEN
-                        RETURN NULL;
-                    END IF;
+                    EXIT one_row WHEN NOT ringfence.notes_all_rows() AND ringfence.state('summary') IS NULL AND has_changed IS NULL;
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
@@ -2625,10 +2790,16 @@ DECLARE
             EXCEPTION WHEN OTHERS THEN
                 operation := CASE WHEN has_read_keys THEN operation ELSE 'ALTERED' END;
             END;
-            IF old_resource = new_resource AND NOT ringfence.is_guarded() THEN
-                %6$s
-                ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
-                RETURN NULL;
+            IF old_resource = new_resource THEN
+                IF NOT ringfence.is_guarded() THEN
+                    %6$s
+                    ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
+                    EXIT one_row;
+                ELSIF operation = 'UPDATE' AND ringfence.state('summary') IS NULL THEN
+                    %8$s
+                    ignored := ringfence.record_change(%1$s, operation, new_resource, 0, independent, changed => changed) IS NULL;
+                    RETURN NULL;
+                END IF;
             END IF;
 
             IF has_changed AND operation = 'UNCHANGED' THEN
@@ -2636,7 +2807,7 @@ DECLARE
             END IF;
             IF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
-            ELSIF ringfence.has_summary() OR ringfence.is_sealed() THEN
+            ELSIF ringfence.state('summary') IS NOT NULL THEN
                 DECLARE
                     new_place tid := NEW.ctid;
                     row_key bytea;
@@ -2652,14 +2823,14 @@ DECLARE
                 %8$s
                 %11$s
             END IF;
-            RETURN NULL;
-        END $body$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
-        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
+        END;$row$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END,
+        CASE WHEN hide_independent IS NOT NULL THEN classify END,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
         ringfence.recording_source(relation, table_number, family, columns), generated, ringfence.comparison_source(relation),
         (SELECT relname FROM pg_class WHERE oid = relation));
 BEGIN
-    RETURN body;
+    RETURN ringfence.statement_source(table_number, family, record_one_row);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.protect_schema(
@@ -2789,6 +2960,30 @@ BEGIN
     PERFORM ringfence.ensure_seal_key();
     PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
     WHERE number = table_number AND ringfence.state('defers_warnings') IS DISTINCT FROM 'on';
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    is_partitioned boolean := (SELECT relkind = 'p' FROM pg_class WHERE oid = relation);
+    row_trigger text := 'ringfence_record' || CASE WHEN is_partitioned THEN '_' || table_number ELSE '' END;
+    member regclass;
+BEGIN
+    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY(
+            SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+            WHERE tgrelid IN (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AND tgname IN ('ringfence_truncate', 'ringfence_yield'))
+        || CASE WHEN ringfence.takes_statement_triggers(relation) THEN ringfence.statement_triggers_script(relation, table_number)
+            ELSE format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()',
+                row_trigger, relation, table_number) END);
+    FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
+        EXECUTE format($commands$
+            CREATE TRIGGER %4$I AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
+            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
+            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER %3$I, ENABLE ALWAYS TRIGGER %4$I
+            $commands$, member, table_number, row_trigger,
+            CASE WHEN is_partitioned AND member = relation THEN 'ringfence_record' ELSE 'ringfence_truncate' END);
+    END LOOP;
+EXCEPTION WHEN object_in_use THEN
+    RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
 END $$;
 
 CREATE FUNCTION ringfence.store_events(of_cluster text, of_tenant text, events jsonb, now_unix_ms bigint DEFAULT NULL) RETURNS text
@@ -3438,6 +3633,10 @@ CREATE FUNCTION ringfence.subject() RETURNS text LANGUAGE sql STABLE AS $$ SELEC
 
 CREATE FUNCTION ringfence.current_run() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('run') $$;
 
+CREATE FUNCTION ringfence.actor() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT coalesce(left(ringfence.state('actor'), 128), nullif(current_setting('role'), 'none'), session_user)
+$$;
+
 CREATE FUNCTION ringfence.writer() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('writer') $$;
 
 CREATE FUNCTION ringfence.notes_all_rows() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('checks_positions') IS NOT NULL $$;
@@ -3470,6 +3669,27 @@ $$;
 
 CREATE OR REPLACE FUNCTION ringfence.earlier_ids() RETURNS bigint[] LANGUAGE sql STABLE AS $$ SELECT coalesce(ringfence.state('earlier_ids')::bigint[], '{}') $$;
 
+CREATE FUNCTION ringfence.takes_statement_triggers(relation regclass) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT relkind = 'r' AND has_function_privilege('public', 'ringfence.needs_row_trigger(text, regclass)', 'EXECUTE')
+        AND has_function_privilege('public', 'ringfence.yield_to_people()', 'EXECUTE')
+    FROM pg_class WHERE oid = relation
+$$;
+
+CREATE FUNCTION ringfence.statement_triggers_script(relation regclass, table_number integer) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT format($commands$
+        CREATE TRIGGER ringfence_record AFTER INSERT OR UPDATE OR DELETE ON %1$s
+            FOR EACH ROW WHEN (ringfence.needs_row_trigger('ringfence.bulk_%2$s', %1$L)) EXECUTE FUNCTION ringfence.record_%2$s();
+        CREATE TRIGGER ringfence_statement_insert AFTER INSERT ON %1$s REFERENCING NEW TABLE AS new_rows
+            EXECUTE FUNCTION ringfence.record_%2$s('statement');
+        CREATE TRIGGER ringfence_statement_update AFTER UPDATE ON %1$s REFERENCING OLD TABLE AS old_rows NEW TABLE AS new_rows
+            EXECUTE FUNCTION ringfence.record_%2$s('statement');
+        CREATE TRIGGER ringfence_statement_delete AFTER DELETE ON %1$s REFERENCING OLD TABLE AS old_rows
+            EXECUTE FUNCTION ringfence.record_%2$s('statement');
+        ALTER TABLE %1$s ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_statement_insert,
+            ENABLE ALWAYS TRIGGER ringfence_statement_update, ENABLE ALWAYS TRIGGER ringfence_statement_delete
+        $commands$, relation, table_number)
+$$;
+
 CREATE FUNCTION ringfence.lack_of_atomic(route text) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
         'the route %s commits more than once, so a rejection could leave half a write, and nothing was done; the service''s owner must set '
@@ -3485,6 +3705,10 @@ CREATE FUNCTION ringfence.repeated_effect(known ringfence.operations, now_unix_m
             WHEN 'unknown' THEN 'has an unknown outcome, so this request did nothing; ask the service''s owner to resolve it'
             ELSE 'has already run, so this request did nothing; read the resource to see its result' END)))
     FROM ringfence.state_at(known, now_unix_ms) AS state
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT 'changed := ' || ringfence.changed_items_source(relation, '{}') || ';'
 $$;
 
 CREATE FUNCTION ringfence.close_route(undecided_route text) RETURNS boolean LANGUAGE sql AS $$
@@ -3509,6 +3733,84 @@ CREATE OR REPLACE FUNCTION ringfence.is_credential_name(of_name text) RETURNS bo
         AND folded !~ ('(backward|clientrequest|continuation|continue|cursor|delta|fencing|forward|idempotency|next|page|pagination|paging|'
             'prev|previous|resume|skip|start|starting|sync)token$')
     FROM ringfence.folded_name(of_name) AS folded
+$$;
+
+CREATE FUNCTION ringfence.statement_source(table_number integer, family text, record_one_row text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT format($body$
+        DECLARE
+            rows_left bigint;
+            old_cursor refcursor;
+            new_cursor refcursor;
+            ignored boolean;
+        BEGIN
+            IF ringfence.state(%3$L) IS NOT NULL THEN
+                IF TG_NARGS = 0 THEN
+                    IF TG_LEVEL = 'ROW' AND NOT ringfence.is_guarded() THEN
+                        RETURN NULL;
+                    END IF;
+                ELSIF ringfence.is_guarded() THEN
+                    IF ringfence.state(%3$L) = 'skipping' THEN
+                        PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, 'ALTERED', NULL, 0),
+                            ringfence.set_state(%3$L, 'recorded');
+                    END IF;
+                    RETURN NULL;
+                ELSE
+                    ignored := ringfence.set_state(%3$L, 'recorded') IS NULL;
+                    IF TG_OP = 'DELETE' THEN
+                        rows_left := (SELECT count(*) FROM old_rows);
+                    ELSE
+                        rows_left := (SELECT count(*) FROM new_rows);
+                    END IF;
+
+                    IF rows_left > 256 THEN
+                        DECLARE
+                            own_jit text := current_setting('jit');
+                            own_merge text := current_setting('enable_mergejoin');
+                            query text := ringfence.bulk_query(TG_RELID, TG_OP, rows_left);
+                            is_recorded boolean;
+                        BEGIN
+                            IF query IS NOT NULL THEN
+                                PERFORM set_config('jit', 'off', true), set_config('enable_mergejoin', 'off', true);
+                                EXECUTE query INTO is_recorded;
+                                PERFORM set_config('jit', own_jit, true), set_config('enable_mergejoin', own_merge, true);
+                            END IF;
+                            rows_left := CASE WHEN is_recorded THEN 0 ELSE rows_left END;
+                        END;
+                    END IF;
+                    IF rows_left = 0 THEN
+                        RETURN NULL;
+                    END IF;
+
+                    IF TG_OP <> 'INSERT' THEN
+                        OPEN old_cursor NO SCROLL FOR SELECT * FROM old_rows;
+                        FETCH old_cursor INTO OLD;
+                    END IF;
+                    IF TG_OP <> 'DELETE' THEN
+                        OPEN new_cursor NO SCROLL FOR SELECT * FROM new_rows;
+                        FETCH new_cursor INTO NEW;
+                    END IF;
+                END IF;
+            ELSIF TG_NARGS > 0 THEN
+                ignored := ringfence.set_state('counted_rows', '') IS NULL;
+                RETURN NULL;
+            END IF;
+
+            LOOP
+                %4$s
+                IF rows_left IS NULL THEN
+                    RETURN NULL;
+                END IF;
+                rows_left := rows_left - 1;
+                IF old_cursor IS NOT NULL THEN
+                    IF rows_left > 0 THEN FETCH old_cursor INTO OLD; ELSE CLOSE old_cursor; END IF;
+                END IF;
+                IF new_cursor IS NOT NULL THEN
+                    IF rows_left > 0 THEN FETCH new_cursor INTO NEW; ELSE CLOSE new_cursor; END IF;
+                END IF;
+                EXIT WHEN rows_left = 0;
+            END LOOP;
+            RETURN NULL;
+        END $body$, table_number, family, 'bulk_' || table_number, record_one_row)
 $$;
 
 CREATE FUNCTION ringfence.is_open(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.open_key() = attempt->>'key' $$;
@@ -3538,6 +3840,14 @@ CREATE OR REPLACE FUNCTION ringfence.describe_columns(changes ringfence.row_chan
     WHERE names <> '{}'
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT bool_and(CASE WHEN ringfence.takes_statement_triggers(relation) THEN 6 ELSE 3 END = (
+        SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
+            WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
+            ELSE tgenabled = 'A' AND tgfoid = to_regproc('ringfence.record_' || table_number) END))
+    FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
+$$;
+
 CREATE FUNCTION ringfence.is_secret_key(of_relation regclass, of_columns text[], of_name text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN NOT ringfence.is_credential_name(of_name) THEN false
         WHEN folded !~ '(token|hash|digest|salt)$' OR folded ~ '(^|access|api|auth|bearer|invite|refresh|reset|session)token$' THEN true
@@ -3560,5 +3870,50 @@ WHERE timeline ~ '^[^/]*/[^/]*$'
     AND (SELECT oid FROM pg_database WHERE datname = current_database()) < 'ringfence.history'::regclass::oid
     AND ('ringfence.lives_pkey'::regclass::oid < 'ringfence.operations'::regclass::oid
         OR split_part(timeline, '@', 2) = split_part(ringfence.timeline(), '@', 2));
+
+-- Regenerates each table's recorder, which locks no table, and then adds the statement triggers. A table's lock lasts until the commit, so
+-- this comes last, waits for each only briefly, and stops after 0.4 s. A table that it skips keeps working as it is, until the next
+-- `protect` or `protect_schema`. No row can change under that lock, so the new triggers outdate no read.
+DO $$
+DECLARE
+    own_timeout text := current_setting('lock_timeout');
+    recorder record;
+    current_recorders integer[] := '{}';
+    deadline timestamptz;
+BEGIN
+    FOR recorder IN
+        SELECT installed.* FROM ringfence.installed_recorders() AS installed JOIN ringfence.protected_tables USING (number)
+        WHERE pg_has_role(owner, 'USAGE') AND table_name = ringfence.name_of(relation) ORDER BY number
+    LOOP
+        CONTINUE WHEN NOT ringfence.has_same_key(recorder.relation, recorder.number, recorder.family, recorder.columns);
+        PERFORM ringfence.refresh_columns(recorder.relation);
+        PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
+            recorder.ignore, recorder.independent, recorder.show, recorder.generated);
+        current_recorders := current_recorders || recorder.number;
+    END LOOP;
+
+    SET LOCAL lock_timeout = 50;
+    FOR recorder IN
+        SELECT number, relation FROM ringfence.installed_recorders() JOIN pg_class ON oid = relation
+        WHERE number = ANY (current_recorders) AND ringfence.takes_statement_triggers(relation) ORDER BY relpages DESC, number
+    LOOP
+        deadline := coalesce(deadline, clock_timestamp() + interval '0.4 s');
+        EXIT WHEN clock_timestamp() > deadline;
+        BEGIN
+            EXECUTE format('LOCK TABLE ONLY %s', recorder.relation);
+            -- The next guarded write must still notice an earlier change of the layout.
+            PERFORM FROM ringfence.protected_tables
+            WHERE number = recorder.number AND NOT ringfence.is_new_layout(layout, ringfence.layout_of(recorder.relation));
+            CONTINUE WHEN NOT FOUND;
+
+            EXECUTE format('DROP TRIGGER ringfence_record ON %s;', recorder.relation)
+                || ringfence.statement_triggers_script(recorder.relation, recorder.number);
+            UPDATE ringfence.protected_tables SET layout = ringfence.layout_of(recorder.relation) WHERE number = recorder.number;
+        EXCEPTION WHEN lock_not_available OR deadlock_detected OR object_in_use OR insufficient_privilege THEN
+            NULL;
+        END;
+    END LOOP;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+END $$;
 
 INSERT INTO ringfence.migrations VALUES (26);

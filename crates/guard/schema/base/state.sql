@@ -39,6 +39,8 @@
 --   deferred           `CLUSTER TENANT RESOURCE` of the write whose record has yet to be inserted.
 --   lacks_room         `on` once the lock table has had no room for a large grant.
 --   appended           Counts the first change records, and with `has_compacted` limits the work of compaction.
+--   counted_rows       A dot for each row of a person's statement.
+--   bulk_N             Set once a statement on table N has had many: `skipping` while rows await its statement trigger, then `recorded`.
 --   passed             The start time of the last query that was found to have no agent's mark. It can outlast the transaction.
 --   defers_warnings    `on` while `protect_schema` calls `protect`.
 --
@@ -92,6 +94,11 @@ CREATE FUNCTION ringfence.is_open(attempt jsonb) RETURNS boolean LANGUAGE sql ST
 CREATE FUNCTION ringfence.subject() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('subject') $$;
 
 CREATE FUNCTION ringfence.current_run() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('run') $$;
+
+-- Returns the name of the person who is writing. In a recorder, `current_user` is the function's owner.
+CREATE FUNCTION ringfence.actor() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT coalesce(left(ringfence.state('actor'), 128), nullif(current_setting('role'), 'none'), session_user)
+$$;
 
 -- Returns the writer ID as a header spells it.
 CREATE FUNCTION ringfence.writer() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('writer') $$;

@@ -63,6 +63,45 @@ BEGIN
     RETURN NULL;
 END $$;
 
+-- The condition of an ordinary table's row trigger. It counts a person's rows, and leaves a large statement to the statement trigger,
+-- as `protect/bulk_statements.sql` explains. `setting` is the full name of the table's setting `bulk_N`.
+CREATE FUNCTION ringfence.needs_row_trigger(setting text, relation regclass) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    state text := current_setting(setting, true);
+    counted text;
+    is_first boolean;
+    is_replica boolean;
+    may_be_outdated boolean;
+BEGIN
+    IF state = 'skipping' THEN
+        RETURN false;
+    ELSIF current_setting('ringfence.depth', true) <> '' THEN
+        RETURN true;
+    END IF;
+    counted := set_config('ringfence.counted_rows', concat(current_setting('ringfence.counted_rows', true), '.'), true);
+    IF (state = 'recorded' OR octet_length(counted) > 256) IS NOT TRUE THEN
+        RETURN true;
+    END IF;
+    counted := set_config('ringfence.counted_rows', '', true);
+
+    -- An enclosing statement may rely on an earlier decision. So a later one considers only what this transaction can have altered, which
+    -- PostgreSQL does not allow during a statement on the table.
+    is_first := state IS DISTINCT FROM 'recorded';
+    is_replica := current_setting('session_replication_role') = 'replica';
+    -- An old snapshot shows the catalog as it was. A row that has been replaced since has an `xmax`.
+    may_be_outdated := is_first AND current_setting('transaction_isolation') <> 'read committed';
+
+    -- A logical subscriber fires no statement trigger, and nor does a change through a parent table. The transition tables of a parent
+    -- include the rows of its children. They have no values for virtual columns.
+    RETURN set_config(setting, CASE WHEN NOT (is_first AND is_replica)
+        AND 3 = (SELECT count(*) FROM pg_catalog.pg_trigger WHERE tgrelid = relation AND starts_with(tgname, 'ringfence_statement_')
+            AND (tgenabled = 'A' OR (tgenabled = 'O' AND NOT is_replica)) AND NOT (may_be_outdated AND xmax <> 0))
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_inherits WHERE inhrelid = relation OR (is_first AND inhparent = relation))
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_attribute
+            WHERE attrelid = relation AND attnum > 0 AND (attgenerated = 'v' OR (may_be_outdated AND xmax <> 0)))
+        THEN 'skipping' ELSE '' END, true) = '';
+END $$;
+
 -- An optional trigger function for a service's own tables. It rejects a change to a row unless this transaction has admitted a write
 -- to the row's resource. Its arguments are the prefix of the resource ID and the column that has the rest:
 --   CREATE TRIGGER guarded BEFORE UPDATE OR DELETE ON releases

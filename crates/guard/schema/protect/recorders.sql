@@ -68,12 +68,26 @@ BEGIN
     END IF;
 END $$;
 
+-- Returns whether a table's present columns still spell its resources as its recorder does.
+CREATE FUNCTION ringfence.has_same_key(relation regclass, table_number integer, family text, columns text[]) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF (columns <@ ringfence.columns_of(relation)) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    RETURN EXISTS (SELECT FROM pg_proc, ringfence.key_of(relation, family, columns) AS key
+        WHERE oid = to_regproc('ringfence.record_' || table_number) AND strpos(prosrc, ':= ' || key.new_name || ';') > 0);
+EXCEPTION WHEN SQLSTATE 'RF400' THEN
+    RETURN false;
+END $$;
+
 -- Returns the source of `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
 -- The keys and the columns are read in one block, because each block adds a subtransaction to every row.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
 -- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
 -- `generated_columns` is there only for that function, which skips the names between the two comments.
+--
+-- The two common updates, of a person and of an agent, return as early as they can. Each expression that they reach costs every transaction.
 CREATE FUNCTION ringfence.recorder_source(
     relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
 ) RETURNS text LANGUAGE plpgsql AS $$
@@ -105,8 +119,8 @@ DECLARE
             || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
         FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
         WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
-    body text := format($body$
-        DECLARE
+    record_one_row text := format($row$
+        <<one_row>> DECLARE
             operation text := TG_OP;
             independent text;
             old_resource text;
@@ -114,14 +128,11 @@ DECLARE
             has_read_keys boolean;
             has_changed boolean;
             changed text[];
-            ignored boolean;
         BEGIN
             IF operation = 'UPDATE' THEN
                 %5$s
                 IF NEW *= OLD THEN
-                    IF NOT (ringfence.notes_all_rows() OR ringfence.has_summary() OR ringfence.is_sealed()) AND has_changed IS NULL THEN
-                        RETURN NULL;
-                    END IF;
+                    EXIT one_row WHEN NOT ringfence.notes_all_rows() AND ringfence.state('summary') IS NULL AND has_changed IS NULL;
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
@@ -139,10 +150,16 @@ DECLARE
             EXCEPTION WHEN OTHERS THEN
                 operation := CASE WHEN has_read_keys THEN operation ELSE 'ALTERED' END;
             END;
-            IF old_resource = new_resource AND NOT ringfence.is_guarded() THEN
-                %6$s
-                ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
-                RETURN NULL;
+            IF old_resource = new_resource THEN
+                IF NOT ringfence.is_guarded() THEN
+                    %6$s
+                    ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
+                    EXIT one_row;
+                ELSIF operation = 'UPDATE' AND ringfence.state('summary') IS NULL THEN
+                    %8$s
+                    ignored := ringfence.record_change(%1$s, operation, new_resource, 0, independent, changed => changed) IS NULL;
+                    RETURN NULL;
+                END IF;
             END IF;
 
             IF has_changed AND operation = 'UNCHANGED' THEN
@@ -150,7 +167,7 @@ DECLARE
             END IF;
             IF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
-            ELSIF ringfence.has_summary() OR ringfence.is_sealed() THEN
+            ELSIF ringfence.state('summary') IS NOT NULL THEN
                 DECLARE
                     new_place tid := NEW.ctid;
                     row_key bytea;
@@ -166,14 +183,14 @@ DECLARE
                 %8$s
                 %11$s
             END IF;
-            RETURN NULL;
-        END $body$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
-        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
+        END;$row$, table_number, family, key.old_name, key.new_name, compare_whole || hide_ignored, hide_independent,
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END,
+        CASE WHEN hide_independent IS NOT NULL THEN classify END,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
         ringfence.recording_source(relation, table_number, family, columns), generated, ringfence.comparison_source(relation),
         (SELECT relname FROM pg_class WHERE oid = relation));
 BEGIN
-    RETURN body;
+    RETURN ringfence.statement_source(table_number, family, record_one_row);
 END $$;
 
 -- Creates the trigger function `record_N`.

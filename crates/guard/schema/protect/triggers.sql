@@ -1,7 +1,8 @@
 -- The triggers of a protected table, and the owner of its functions
 
 -- Creates a table's triggers. PostgreSQL copies a row trigger to all present and future partitions, but not a statement trigger.
--- ALWAYS makes them fire under `session_replication_role = replica` too, which bulk loaders set.
+-- An ordinary table also gets those of `bulk_statements.sql`. ALWAYS makes them fire under `session_replication_role = replica` too,
+-- which bulk loaders set.
 --
 -- A protected table is recognized by a trigger named `ringfence_record`, which is normally its row trigger. But a table cannot become a
 -- partition if it already has a trigger with the name of such a copy. So the row trigger of a partitioned table has the table's number in
@@ -17,8 +18,9 @@ BEGIN
     PERFORM ringfence.run_yielding('protect ' || relation, ARRAY(
             SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
             WHERE tgrelid IN (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AND tgname IN ('ringfence_truncate', 'ringfence_yield'))
-        || format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()',
-            row_trigger, relation, table_number));
+        || CASE WHEN ringfence.takes_statement_triggers(relation) THEN ringfence.statement_triggers_script(relation, table_number)
+            ELSE format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()',
+                row_trigger, relation, table_number) END);
     FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
         EXECUTE format($commands$
             CREATE TRIGGER %4$I AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
@@ -33,9 +35,10 @@ END $$;
 
 -- Returns whether a table and its partitions have the triggers as `create_triggers` leaves them.
 CREATE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
-    SELECT bool_and(3 = (SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
-        WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
-        ELSE tgenabled = 'A' AND tgfoid = to_regproc('ringfence.record_' || table_number) END))
+    SELECT bool_and(CASE WHEN ringfence.takes_statement_triggers(relation) THEN 6 ELSE 3 END = (
+        SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
+            WHEN 'ringfence_yield' THEN tgenabled IN ('A', 'O')
+            ELSE tgenabled = 'A' AND tgfoid = to_regproc('ringfence.record_' || table_number) END))
     FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
 $$;
 

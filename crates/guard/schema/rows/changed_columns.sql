@@ -7,17 +7,23 @@
 -- that its write has not seen. Names and actors are the application's text, so they are only ever quoted.
 
 -- Returns the statement in which `record_N` compares the columns of an update. It fails after a column was dropped or renamed, which leaves
--- the columns unknown. Types such as `json` have no equality, so their bytes are compared. Every name is quoted, because PL/pgSQL reserves
--- more words than SQL does.
-CREATE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- the columns unknown.
+CREATE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT 'changed := ' || ringfence.changed_items_source(relation, '{}') || ';'
+$$;
+
+-- Returns an expression for the items in which the rows `old` and `new` differ, which is null if they are equal. Types such as `json` have
+-- no equality, so their bytes are compared. Every name is quoted, because PL/pgSQL reserves more words than SQL does.
+CREATE FUNCTION ringfence.changed_items_source(relation regclass, ignore text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    RETURN (SELECT 'changed := nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
+    RETURN (SELECT 'nullif(array_remove(ARRAY[' || string_agg(format('CASE WHEN %s THEN %L END', format(CASE
             WHEN atttypid = ANY ('{bool, int2, int4, int8, uuid, date, timestamp, timestamptz, bytea}'::regtype[])
                 THEN 'new."%1$s" IS DISTINCT FROM old."%1$s"'
             WHEN atttypid = ANY ('{text, varchar}'::regtype[]) THEN 'new."%1$s" COLLATE "C" IS DISTINCT FROM old."%1$s"'
             ELSE 'record_image_ne(ROW(new."%1$s"), ROW(old."%1$s"))' END, replace(attname, '"', '""')),
-        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}'');'
-    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped);
+        concat('updated ', relname, '.', attname)), ', ' ORDER BY attnum) || '], NULL), ''{}'')'
+    FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid
+    WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped AND attname <> ALL (ignore));
 END $$;
 
 -- Returns whether a table of these families has other columns than its recorder compares, as it has from a migration to the next `protect`.

@@ -139,6 +139,41 @@ BEGIN
     FROM summed;
 END $$;
 
+-- Compacts resources for a person's large statement, which has given each a record with these items. As in `compact_once`, no writer
+-- needs a sum of its own, and the isolation level sets the same limits.
+CREATE FUNCTION ringfence.compact_superseded(resources text[], items text[], independent boolean) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM ringfence.merge_superseded(resources, items, independent);
+    ELSIF current_setting('transaction_isolation') = 'repeatable read' AND ringfence.state('has_compacted') IS NULL THEN
+        PERFORM ringfence.set_state('has_compacted', 'on');
+        BEGIN
+            PERFORM ringfence.merge_superseded(resources, items, independent);
+        EXCEPTION WHEN serialization_failure THEN
+            RETURN;
+        END;
+    END IF;
+END $$;
+
+-- Merges the records that have no other items than these. The statement's own record is now the newest change of each, so the sum needs
+-- no items, whose choice is most of the cost of `merge_records`. The limit keeps a small statement from paying for a much larger one.
+CREATE FUNCTION ringfence.merge_superseded(resources text[], items text[], independent boolean) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    -- Records that were restored from another server can have higher IDs.
+    last_id bigint := txid_snapshot_xmax(txid_current_snapshot());
+BEGIN
+    WITH merged AS (
+        DELETE FROM ringfence.changes WHERE ctid = ANY (ARRAY(SELECT ctid FROM ringfence.changes
+            WHERE resource = ANY (resources) AND transaction_id <= last_id AND transaction_id <> own_id
+                AND changed <@ items AND is_independent IS NOT DISTINCT FROM independent
+            LIMIT 1000 + 16 * cardinality(resources) FOR UPDATE SKIP LOCKED))
+        RETURNING resource, weight, coalesce(newest_merged_id, transaction_id) AS id, changed_at)
+    INSERT INTO ringfence.changes (resource, weight, transaction_id, is_independent, newest_merged_id, changed, changed_at)
+    SELECT resource, sum(weight), own_id, independent, max(id), '{}', min(changed_at) FROM merged GROUP BY resource;
+END $$;
+
 -- Compacts what writers have left, such as the records of SERIALIZABLE transactions. The time limit keeps a backlog from exceeding the
 -- caller's timeout and being rolled back on every call.
 CREATE FUNCTION ringfence.compact_all() RETURNS void LANGUAGE plpgsql AS $$

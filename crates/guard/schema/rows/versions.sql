@@ -4,6 +4,8 @@
 -- counter would make people wait for each other, deadlock and fail to serialize. A maximum would miss a transaction that drew its
 -- number early and committed late, while a sum rises with every commit in any order.
 --
+-- A person's update of nearly all rows of a table has one record for the whole family. See `protect/bulk_statements.sql`.
+--
 -- Terms
 --   person    Any writer outside a guarded transaction, including tasks and bulk SQL.
 --   family    A template without its column names, such as `note/{}`. A parent table and its children have the same one.
@@ -100,9 +102,7 @@ CREATE FUNCTION ringfence.append_change(
 DECLARE
     own_id bigint := txid_current();
     run text := ringfence.current_run();
-    -- In a recorder, `current_user` is the function's owner.
-    actor text := CASE WHEN run IS NULL THEN
-        coalesce(left(ringfence.state('actor'), 128), nullif(current_setting('role'), 'none'), session_user) END;
+    actor text := CASE WHEN run IS NULL THEN ringfence.actor() END;
     appended text := ringfence.state('appended');
     ignored boolean;
 BEGIN

@@ -95,7 +95,8 @@ def test_compacting_write_has_seen_the_changes_beside_an_open_transaction(agent,
     assert save(agent, seen, WRITER) == OK
 
 
-def test_bulk_statement_compacts_only_its_share(person):
+def test_row_trigger_compacts_only_a_share_of_a_bulk_statement(person):
+    person.execute("DROP TRIGGER ringfence_statement_update ON products")
     bulk = "UPDATE products SET price = price + 1 WHERE id > 4;"
     as_person(person, "INSERT INTO products SELECT generate_series(5, 1004);" + bulk * 8)
     for compacts in (False, True):

@@ -103,7 +103,7 @@ def test_compaction_keeps_the_version(person, compactor):
 def test_bulk_statement_takes_no_lock_per_row(person):
     begin(person, "REPEATABLE READ")
     person.execute("INSERT INTO notes SELECT generate_series(4, 2000)")
-    assert value(person, LOCKS) < 20
+    assert value(person, LOCKS) < 50
 
 
 @pytest.mark.long

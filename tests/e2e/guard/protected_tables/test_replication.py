@@ -89,6 +89,18 @@ def test_subscriber_follows_a_migration_and_takes_over(cleanup, start):
     assert write(pair.subscriber, request(version(pair.subscriber)))["outcome"] == OK
 
 
+def test_subscriber_records_a_large_statement_on_its_own_protected_table(cleanup):
+    """The worker that applies the rows fires no statement trigger."""
+    pair = Pair(cleanup)
+    migrate(pair.subscriber)
+    pair.subscriber.execute(PROTECT)
+    pair.publisher.execute("INSERT INTO notes SELECT generate_series(4, 600); UPDATE notes SET body = 'new'")
+    count = "SELECT count(*) FROM notes WHERE body = 'new'"
+    wait_until("the subscriber is current", lambda: value(pair.subscriber, count) == 600)
+    assert version(pair.subscriber, "note/600") == version(pair.subscriber) + 1
+    assert value(pair.subscriber, "SELECT sum(weight) FROM ringfence.changes") == 2 + 597 + 600
+
+
 def test_cost_of_a_subscriber_does_not_grow_with_other_records(cleanup):
     pair, pages = Pair(cleanup), []
     pair.follow_manual()

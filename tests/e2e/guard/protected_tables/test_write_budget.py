@@ -11,7 +11,7 @@ from guard.sql.support import migrations, value
 from .shop import checked, direct_read, position
 from .support import CONCLUDE, PROTECT, TABLES, admit, dsn_of, edit, grant_for
 
-MAX_CALLS, MAX_SCANS = 106, 54
+MAX_CALLS, MAX_SCANS = 107, 54
 
 # Only PostgreSQL 18 calls `reject_virtual_key`.
 CALLS = """SELECT coalesce(sum(calls), 0) FROM pg_stat_xact_user_functions
