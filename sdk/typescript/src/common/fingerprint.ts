@@ -1,5 +1,5 @@
 /** Fingerprints, which identify a command identically in the cluster and in every SDK. */
-import { createHash } from "node:crypto";
+import { sha256 } from "./hash.js";
 import { types } from "node:util";
 import { className, isOpaque } from "./opaque.js";
 
@@ -28,7 +28,7 @@ export interface CommandIdentity {
 /** Returns `sha256:` and 64 hex digits. Throws a {@link CommandError} as {@link canonicalJson} does. */
 export function fingerprint({ tenant, resource, action, command }: CommandIdentity): string {
   const text = canonicalJson({ tenant, resource, action, command: command ?? null });
-  return `sha256:${createHash("sha256").update(`ringfence/fingerprint/1\n${text}`).digest("hex")}`;
+  return `sha256:${sha256(`ringfence/fingerprint/1\n${text}`)}`;
 }
 
 /**

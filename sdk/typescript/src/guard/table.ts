@@ -470,11 +470,12 @@ function originOf(
   const { url, params = {}, hiddenParams = [], response } = request;
   const path = url.replace(/[?#].*/s, "");
   const values = [...Object.entries(params), ...hiddenParams].flatMap(([, value]) => value ?? []).map(String);
+  const name = routeName(method, path, values);
   return {
     method,
     route: path,
-    routeId: routeId(method, path, values),
-    routeName: routeName(method, path, values),
+    routeId: routeId(name),
+    routeName: name,
     arrivedAt: arrivalOf(response),
   };
 }

@@ -1,6 +1,6 @@
 /** The stored form of a response, and the route that it belongs to. All guards share these rules. */
-import { createHash } from "node:crypto";
 import { unescape } from "node:querystring";
+import { sha256 } from "../../common/hash.js";
 import type { Verdict } from "../database/verdict.js";
 import { hasCredential } from "./credentials.js";
 import { POSITION_HEADER } from "./headers.js";
@@ -34,8 +34,9 @@ export const STORED_HEADERS = [
   "ringfence-version",
 ];
 
-export function routeId(...route: Parameters<typeof routeName>): string {
-  return createHash("sha256").update(routeName(...route)).digest("hex").slice(0, 16);
+/** Takes the result of `routeName`. */
+export function routeId(name: string): string {
+  return sha256(name).slice(0, 16);
 }
 
 /** Names a route by its method and literal segments. A retry may move to another version of the API. */
@@ -65,7 +66,9 @@ export function storedHeaders(
   route?: string,
   command?: string,
 ): [string, string][] {
-  const kept = headers.filter(([name]) => [POSITION_HEADER, CHANGED_HEADER, ...STORED_HEADERS].includes(name));
+  const kept = headers.filter(([name]) =>
+    [POSITION_HEADER, CHANGED_HEADER, ...STORED_HEADERS].includes(name),
+  );
   if (route) kept.push([ROUTE_HEADER, route]);
   if (command) kept.push([COMMAND_HEADER, command]);
   return kept;

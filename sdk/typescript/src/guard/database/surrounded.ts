@@ -15,7 +15,7 @@ interface DriverQuery {
   prepare(connection: Connection): void;
   handleDataRow(message: { fields: Row }): void;
   handleCommandComplete(message: unknown, connection: Connection): void;
-  handleError(error: Error, connection: Connection): void;
+  handleError: (error: Error, connection: Connection) => void;
   handleReadyForQuery(connection: Connection): void;
 }
 
@@ -41,6 +41,15 @@ export function canSurround(db: ClientBase, query: Query, values: unknown): bool
   const isPlainQuery = !(options.name || options.rows || options.portal || options.binary || client.binary);
   const isIdle = client.readyForQuery === true && client.constructor.Query !== undefined;
   return isPlainQuery && isIdle && Array.isArray(values ?? options.values ?? []) && isPlainClient(db);
+}
+
+const views = new WeakMap<Connection, Connection>();
+
+/** Returns a view of a connection through which the driver cannot end the round trip. */
+function unsynced(connection: Connection): Connection {
+  if (!views.has(connection))
+    views.set(connection, Object.assign(Object.create(connection) as Connection, { sync() {} }));
+  return views.get(connection)!;
 }
 
 export class Surrounded {
@@ -102,12 +111,11 @@ export class Surrounded {
     connection.stream.cork();
     for (const sql of this.before) writeStep(connection, [sql]);
 
-    // The driver would end the round trip after its statement, and report a bad value before that has ended.
-    const unsynced = Object.create(connection) as Connection;
-    unsynced.sync = () => {};
-    const deferring = Object.create(query) as DriverQuery;
-    deferring.handleError = (error) => (this.#encodingError = error);
-    deferring.prepare(unsynced);
+    // The driver would report a value that it cannot encode before the round trip has ended.
+    const { handleError } = query;
+    query.handleError = (error) => (this.#encodingError = error);
+    query.prepare(unsynced(connection));
+    query.handleError = handleError;
 
     for (const sql of this.after) writeStep(connection, [sql]);
     connection.sync();

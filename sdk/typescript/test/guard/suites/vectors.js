@@ -6,7 +6,7 @@ import { stableKey } from "../../../dist/guard/write/claim.js";
 import { CODES } from "../../../dist/guard/common/codes.js";
 import { ENDINGS, PUBLIC_ENDINGS } from "../../../dist/guard/common/credentials.js";
 import { parseJson } from "../../../dist/guard/route/json.js";
-import { STORED_HEADERS, routeId } from "../../../dist/guard/common/replays.js";
+import { STORED_HEADERS, routeId, routeName } from "../../../dist/guard/common/replays.js";
 import { resourceId, scopeFromName } from "../../../dist/common/names.js";
 import { FRAMEWORKS } from "../support/frameworks.js";
 import { postgres } from "../support/postgres.js";
@@ -74,7 +74,7 @@ export default function vectors() {
   test("stored headers and routes match the shared vectors", () => {
     assert.deepEqual(STORED_HEADERS, load("replays").headers);
     for (const { method, path, params, route } of load("routes").cases)
-      assert.equal(routeId(method, path, params), route, path);
+      assert.equal(routeId(routeName(method, path, params)), route, path);
   });
 
   for (const framework of FRAMEWORKS) {
