@@ -8,7 +8,6 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from ringfence.guard._write.lookup import GUARD_ID
 
 from guard.sql.support import claims_of
 from harness import Api, wait_until
@@ -80,7 +79,7 @@ def test_write_is_found_at_the_guard_that_made_it(job):
 
 
 def test_every_guard_names_a_database_alike(service, job):
-    [expected] = query(service.dsn, GUARD_ID)
+    [expected] = query(service.dsn, "SELECT guard_id FROM ringfence.describe_database()")
     assert job.put(job.take()).headers["ringfence-guard"] == expected
 
 

@@ -21,10 +21,10 @@ from .._common.log import guard_log as log
 from .._common.time import Duration, seconds
 from ..errors import ConfigurationError, InvalidRequest, Unavailable
 from ..names import is_resource_id
+from ._cluster.activity import Activity
 from ._cluster.background import Background
 from ._cluster.keys import APPROVAL, GRANT, Keys
 from ._cluster.link import LinkPool, Realm
-from ._cluster.receipts import Receipts
 from ._cluster.revocations import Revocations
 from ._cluster.starter import Starter
 from ._common.messages import Request, Response, problem_response
@@ -33,19 +33,20 @@ from ._common.rejection import Json, Rejection
 from ._database import migrations
 from ._database.caught_errors import is_in_write
 from ._database.connection import Source, require_source, transact
-from ._database.database import Database, run_blocking
+from ._database.coroutines import run_blocking
+from ._database.database import Database
 from ._database.drivers import adapt, explain_misuse, transient_rejection
 from ._database.request_state import tracking_request
 from ._database.setup import DatabaseCheck
-from ._protection.positions import READ_POSITION, unavailable
+from ._protection.positions import begin_read, unavailable
 from ._route.claim import UnknownEffect
 from ._route.route import Route
 from ._route.unguarded import UnguardedRoutes
 from ._write import recovery
 from ._write.attempt import Attempt
 from ._write.effects import EffectExecution
-from ._write.execution import OBSERVE, Execution, Services
-from ._write.lookup import GUARD_HEADER, GUARD_ID, Lookup
+from ._write.execution import Execution, Services
+from ._write.lookup import GUARD_HEADER, Lookup, guard_id
 from ._write.recent import RecentWrites
 from ._write.recovery import Reseeded
 from ._write.repeated_commits import RepeatedCommits
@@ -68,7 +69,7 @@ class Guard:
         jwks: Fixed keys. The guard then needs no token, but without one it sees no revocations.
         migrate: Whether `start` installs and upgrades the schema, or only checks it.
         receipts: Whether to record receipts if there is a token.
-        receipt_key: The key that signs receipts. Default: a new one.
+        receipt_key: Has no effect. The journal knows the sender of a receipt by its token.
         leeway: How long after its expiry a grant is accepted.
         retention: How long responses are replayed.
         key_refresh: The interval between fetches of the keys, which drop removed ones.
@@ -127,7 +128,7 @@ class Guard:
         self._services = Services(
             database,
             settings,
-            Receipts(receipt_key) if receipts else None,
+            receipts,
             RecentWrites(),
             self._database_check,
             on_rollback,
@@ -170,22 +171,23 @@ class Guard:
             self._prepare_schema()
             self._database_check.identify()
             self._read_id()
+            self._services.activity.note_request()
             self._keys.refresh()
             realm = (str(self._keys.cluster), self._keys.tenant)
             transact(self._database, lambda db: recovery.warn_of_other_clusters(db, realm))
-            background = Background(self._database, self._keys)
+            background = Background(self._database, self._keys, self._services.activity)
             if self._client and self._client.has_token:
                 background.follow(self._client, self._services.revocations)
-                if self._services.receipts:
+                if self._services.has_receipts:
                     background.deliver_receipts(self._client)
             else:
-                self._services.receipts = None
+                self._services.has_receipts = False
             background.maintain(self._key_refresh_s, self._retention_ms)
             self._background = background
 
     def _read_id(self) -> None:
         try:
-            self._id = transact(self._database, lambda db: db.value(GUARD_ID))
+            self._id = transact(self._database, guard_id) or self._id
         except Exception as error:
             # Writes work with a random ID too, as for a role that cannot answer lookups.
             log.debug("failed to read the database's ID: %s", error)
@@ -210,7 +212,7 @@ class Guard:
         self.close()
         with (
             overridden(self, _keys=keys, _jwks=jwks, _client=None, _owns_client=False, _incarnations=set()),
-            overridden(self._services, receipts=None),
+            overridden(self._services, has_receipts=False),
         ):
             try:
                 self._start()
@@ -280,16 +282,21 @@ class Guard:
         """
         self._services.uses_positions = True
         try:
-            try:
-                return str(self._readers.rows(READ_POSITION)[0][0])
-            except (psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedFunction):
-                # The first write would start the guard, but it needs a read first.
-                self._prepare_schema()
-                return str(self._readers.rows(READ_POSITION)[0][0])
+            return str(begin_read(self._read)["read_position"])
         except ConfigurationError:
             raise
         except Exception as error:
             raise unavailable(error) from error
+
+    def _read(self, query: str, *parameters: object) -> Any:
+        """Return the value of a query for a read. Blocks."""
+        self._services.activity.note_request()
+        try:
+            return self._readers.rows(query, *parameters)[0][0]
+        except (psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedFunction):
+            # The first write would start the guard, but it needs a read first.
+            self._prepare_schema()
+            return self._readers.rows(query, *parameters)[0][0]
 
     def observe(self, grant: str) -> None:
         """Record a grant that came with a read, so that older holders are rejected from now on. Blocks."""
@@ -355,8 +362,9 @@ class Guard:
             raise InvalidRequest(
                 f"`response` is {response!r}; pass `Response.json(…)`, or `None` for no effect"
             )
-        realm, receipts = self._realm(), self._services.receipts
+        realm, receipts = self._realm(), self._services.has_receipts
         self._services.transact(lambda db: recovery.resolve(db, realm, receipts, effect, response, evidence))
+        self._services.activity.note_receipt()
 
     def execute(
         self, db: Any, route: Route, request: Request, handler: Callable[[Write], Any], *, commit: bool = True
@@ -415,6 +423,9 @@ class Guard:
 
     async def _prepare(self, db: Database, attempt: Attempt, commit: bool) -> None:
         route = attempt.route
+        self._services.activity.note_request()
+        if (background := self._background) and background.needs_check:
+            await db.blocking(background.check_database)
         if (route.resource, route.action) not in self._checked_routes:
             await self._database_check.run(db)
             self._checked_routes.add((route.resource, route.action))
@@ -490,7 +501,7 @@ class Guard:
         return self._client.jwks() if self._client and self._jwks is None else self._jwks or {}
 
     def _observe(self, claims: str) -> None:
-        self._services.transact(lambda db: db.value(OBSERVE, claims))
+        self._services.transact(lambda db: db.call("observe_grant", claims=claims))
 
     def after_fork(self) -> None:
         """Forget the parent's threads and locks. This is called automatically in a forked child."""
@@ -499,6 +510,7 @@ class Guard:
         self._starter = Starter(self._start)
         self._readers = LinkPool(self._database)
         self._services.revocations = Revocations()
+        self._services.activity = Activity()
         self._keys.after_fork()
 
 

@@ -21,7 +21,7 @@ from ._common import messages
 from ._common.messages import Response
 from ._common.rejection import Rejection
 from ._database.connection import Connection, open_with_timeout
-from ._database.database import run_blocking
+from ._database.coroutines import run_blocking
 from ._django.closed import warn_of_closed_parts
 from ._django.database import Django, connection_of
 from ._django.direct_reads import warn_of_unreadable
@@ -355,6 +355,7 @@ def _start() -> None:
         for endpoint in by_database.values():
             with checking(endpoint):
                 endpoint.guard.check(Django(endpoint.database))
+                endpoint.guard._prepare_schema()
                 require_protected(endpoint.database)
     finally:
         for connection in connections.all(initialized_only=True):

@@ -28,7 +28,7 @@ from ._common.messages import (
     require_complete,
 )
 from ._common.rejection import Json, Rejection
-from ._database.database import run_blocking
+from ._database.coroutines import run_blocking
 from ._database.drivers import is_scoped_session, outage_response
 from ._database.marks import in_request, request_mark
 from ._database.request_state import tracking_request
@@ -333,7 +333,9 @@ def _limit_caching(app: flask.Flask, response: flask.Response, **_: object) -> N
 def _take_position(app: flask.Flask, **_: object) -> None:
     request = flask.request
     if _POSITION_READERS not in app.extensions:
-        app.extensions[_POSITION_READERS] = {guard.read_position for guard in _guards_with_positions(app)}
+        app.extensions[_POSITION_READERS] = {
+            guard: guard.read_position for guard in _guards_with_positions(app)
+        }
     if not (readers := app.extensions[_POSITION_READERS]) or not wants_position(request.headers.keys()):
         return
 

@@ -3,7 +3,6 @@
 import json
 from contextlib import suppress
 from dataclasses import replace
-from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -215,18 +214,21 @@ def test_stable_key_is_that_of_the_rust_guard(cluster, dsn, run, name, tmp_path,
         assert db.execute("SELECT key FROM charges").fetchall() == [(json.loads(response.body),)]
 
 
-def test_cluster_accepts_the_receipts(cluster, dsn, run, name, monkeypatch):
-    request, accepted = request_for(name, {"Ringfence-Grant": run.acquire(f"item/{name}")["grant"]}), Mock()
-    with ringfence.Client(cluster.urls, cluster.role("target").token) as client, psycopg.connect(dsn) as db:
-        deliver = client.add_receipt
-        monkeypatch.setattr(client, "add_receipt", lambda receipt: (deliver(receipt), accepted(**receipt)))
-        with Guard(dsn, client) as guard:
-            with pytest.raises(TimeoutError):
-                guard.execute(db, PAY, request, time_out)
-            guard.resolve(*guard.unknown(), Response(201), evidence="the provider's console")
-            wait_until("all receipts are delivered", lambda: accepted.call_count == 3)
-    assert [call.kwargs["to_state"] for call in accepted.call_args_list] == [
-        "running",
-        "unknown",
-        "succeeded",
-    ]
+def test_cluster_accepts_the_receipts(cluster, dsn, run, name):
+    request = request_for(name, {"Ringfence-Grant": run.acquire(f"item/{name}")["grant"]})
+    auditor = cluster.role("auditor")
+
+    def states():
+        records = auditor.items("/v1/audit", resource=f"item/{name}")
+        return [each["to_state"] for each in records if each["event"] == "target.receipt"]
+
+    with (
+        ringfence.Client(cluster.urls, cluster.role("target").token) as client,
+        psycopg.connect(dsn) as db,
+        Guard(dsn, client) as guard,
+    ):
+        with pytest.raises(TimeoutError):
+            guard.execute(db, PAY, request, time_out)
+        guard.resolve(*guard.unknown(), Response(201), evidence="the provider's console")
+        wait_until("all receipts are delivered", lambda: len(states()) == 3)
+    assert states() == ["running", "unknown", "succeeded"]

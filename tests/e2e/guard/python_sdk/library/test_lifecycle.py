@@ -150,10 +150,11 @@ def test_reseeding_rejects_the_holders_that_a_restored_database_has_forgotten(
 
 def test_background_work_recovers_from_failures(cluster, client, postgres, dsn, run, name, monkeypatch):
     lease, topics = run.acquire(f"item/{name}"), "SELECT topic FROM ringfence.outbox"
-    monkeypatch.setattr(client, "add_receipt", Mock(side_effect=ringfence.Unavailable("down")))
+    post = Mock(side_effect=ringfence.Unavailable("down"))
+    monkeypatch.setitem(vars(client._session), "post", post)
     with Guard(dsn, client) as guard:
         assert [put(guard, dsn, name, lease["grant"]) for _ in range(2)] == ["created"] * 2
-        wait_until("a delivery fails", lambda: client.add_receipt.called)
+        wait_until("a delivery fails", lambda: post.called)
         postgres.sql(dsn, "UPDATE ringfence.outbox SET body = 'corrupt' WHERE number = 1")
         others = "pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
         postgres.sql(dsn, f"SELECT pg_terminate_backend(pid) FROM {others}")

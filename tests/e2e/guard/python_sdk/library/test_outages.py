@@ -3,8 +3,7 @@
 import json
 import os
 import signal
-import threading
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import Annotated, Any
 from unittest.mock import Mock
 
@@ -13,13 +12,10 @@ import flask
 import psycopg
 import pytest
 import ringfence
-from ringfence.guard import Guard, Write, migrate
+from ringfence.guard import Guard, Write
 from ringfence.guard import fastapi as fastapi_guard
 from ringfence.guard import flask as flask_guard
-from ringfence.guard._cluster.delivery import deliver_batch
-from ringfence.guard._cluster.keys import encode
 from ringfence.guard._cluster.link import Link
-from ringfence.guard._cluster.receipts import TOPIC
 from sqlalchemy import create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -61,46 +57,15 @@ def test_revocation_applies_before_it_is_stored(cluster, target, postgres, dsn, 
     first = request_for(name, CREATE | {"Ringfence-Grant": lease["grant"]})
     with Guard(dsn, target) as guard, Guard(dsn, jwks=target.jwks()) as offline, psycopg.connect(dsn) as db:
         assert outcome(guard.execute(db, ROUTE, first, create)) == "created"
-        postgres.sql(dsn, "ALTER FUNCTION ringfence.learn RENAME TO broken")
+        postgres.sql(dsn, "ALTER FUNCTION ringfence.store_events RENAME TO broken")
         revoke(cluster, lease)
         wait_until("the revocation arrives", lambda: put(guard, dsn, name, lease["grant"]) == "stale_fence")
         wait_until("the failure is logged", lambda: "failed to store the fences stream" in caplog.text)
         assert outcome(guard.execute(db, ROUTE, first, create)) == "replayed"
         assert put(guard, dsn, f"{name}b", other["grant"]) == "created"
         assert put(offline, dsn, name, lease["grant"]) != "stale_fence"
-        postgres.sql(dsn, "ALTER FUNCTION ringfence.broken RENAME TO learn")
+        postgres.sql(dsn, "ALTER FUNCTION ringfence.broken RENAME TO store_events")
         wait_until("it is stored", lambda: put(offline, dsn, name, lease["grant"]) == "stale_fence")
-
-
-def test_slow_receipt_holds_no_transaction_and_is_sent_once(target, postgres, dsn, run, name, monkeypatch):
-    grant, responded = run.acquire(f"item/{name}")["grant"], threading.Event()
-    monkeypatch.setattr(target, "add_receipt", send := Mock(side_effect=lambda _: responded.wait(60)))
-    with Guard(dsn, target) as guard, Guard(dsn, target):
-        for count in (1, 2):
-            put(guard, dsn, name, grant)
-            wait_until("a guard sends it", lambda count=count: send.call_count >= count)
-        postgres.sql(dsn, "SELECT FROM ringfence.outbox FOR UPDATE NOWAIT")
-        responded.set()
-        wait_until("both are delivered", lambda: not postgres.sql(dsn, "TABLE ringfence.outbox"))
-    assert send.call_count == 2
-
-
-def test_failed_batch_of_receipts_continues_with_the_first_unsent_one(postgres, dsn):
-    migrate(dsn)
-    insert = "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body) VALUES (%s, %s, %s, %s, %s)"
-    with closing(Link(dsn)) as link:
-        for name in "abcd":
-            claims = encode(json.dumps({"resource": name, "changed_fields": []}).encode())
-            link.rows(insert, "cls", "acme", TOPIC, name, f".{claims}.")
-        send = Mock(
-            side_effect=[None, ringfence.InvalidRequest("bad"), ringfence.Unavailable("down"), None, None]
-        )
-        for _ in range(5):  # On a slow machine, a batch has only one receipt.
-            with suppress(ringfence.Unavailable):
-                deliver_batch(Mock(add_receipt=send), link, ("cls", "acme"))
-
-    assert [call.args[0]["resource"] for call in send.call_args_list] == list("abccd")
-    assert postgres.sql(dsn, "SELECT number, topic FROM ringfence.outbox") == f"2|{TOPIC}/invalid"
 
 
 def test_rejected_token_is_read_again_from_its_profile(cluster, shared_dsn, tmp_path, caplog):

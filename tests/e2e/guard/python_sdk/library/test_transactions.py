@@ -11,7 +11,7 @@ from psycopg import sql
 from psycopg.rows import dict_row
 from ringfence import ConfigurationError
 from ringfence.guard import Rejection, Response
-from ringfence.guard._database.database import resolved, run_blocking
+from ringfence.guard._database.coroutines import resolved, run_blocking
 from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -268,15 +268,15 @@ async def test_handler_that_closes_all_cursors_can_write_but_not_commit_past_the
 
 
 @pytest.mark.parametrize("app", ["psycopg", "async-psycopg", "connection"], indirect=True)
-async def test_write_takes_five_round_trips_and_updates_no_record(app, name, tmp_path):
-    """They are BEGIN, the admission, the handler's statement, the record and COMMIT."""
+async def test_write_takes_three_round_trips_and_updates_no_record(app, name, tmp_path):
+    """They are BEGIN with the admission, the handler's statement, and the record with COMMIT."""
     driver = app.db if hasattr(app.db, "pgconn") else app.db.connection.driver_connection
     await app.put(request_for(f"{name}-first"))
     with (tmp_path / "trace").open("w") as trace:
         driver.pgconn.trace(trace.fileno())
         assert outcome(await app.put(request_for(name))) == "created"
         driver.pgconn.untrace()
-    assert (tmp_path / "trace").read_text().count("ReadyForQuery") == 5
+    assert (tmp_path / "trace").read_text().count("ReadyForQuery") == 3
 
     async def find_no_record():
         assert not (

@@ -6,7 +6,7 @@ from typing import Any
 import psycopg
 import pytest
 from ringfence.guard import Guard, migrate
-from ringfence.guard._database.database import resolved
+from ringfence.guard._database.coroutines import resolved
 from ringfence.testing import LocalGrants, local_grants
 from sqlalchemy import Engine, NullPool, create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from ringfence import ConfigurationError
 from ringfence.guard import Route
-from ringfence.guard._database.database import resolved, run_blocking
+from ringfence.guard._database.coroutines import resolved, run_blocking
 from sqlalchemy import text
 
 from harness import wait_until

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import psycopg
 import pytest
 from ringfence.guard import Route
-from ringfence.guard._database.database import resolved, run_blocking
+from ringfence.guard._database.coroutines import resolved, run_blocking
 from sqlalchemy import text
 from sqlalchemy.exc import SQLAlchemyError
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 from ringfence.guard import Route
-from ringfence.guard._database.database import entered, resolved, run_blocking
+from ringfence.guard._database.coroutines import entered, resolved, run_blocking
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from ringfence import ConfigurationError
 from ringfence.guard import ExternalEffect, Response, Route
-from ringfence.guard._database.database import entered, resolved, run_blocking
+from ringfence.guard._database.coroutines import entered, resolved, run_blocking
 from sqlalchemy import event, text
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session

@@ -9,7 +9,7 @@ import pytest
 from psycopg import sql
 from ringfence import ConfigurationError
 from ringfence.guard import Route
-from ringfence.guard._database.database import resolved
+from ringfence.guard._database.coroutines import resolved
 from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
 

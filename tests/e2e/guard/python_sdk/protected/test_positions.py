@@ -181,6 +181,16 @@ def test_an_adapter_carries_positions(guard, note, build, adapter, monkeypatch):
         assert error_of(http.get("/notes", headers=AGENT)) == (503, "busy")
 
 
+def failing_reads(guard, fails):
+    """`fails` takes the arguments of `begin_read`."""
+    plain = guard._readers.rows
+
+    def rows(query, *arguments):
+        return plain("SELECT 1 / 0") if fails(*arguments) else plain(query, *arguments)
+
+    return mock.patch.object(guard._readers, "rows", rows)
+
+
 @each_adapter
 def test_a_404_is_a_direct_read_only_if_the_resource_has_no_row(guard, note, build, adapter):
     http = build(adapter, guard, note, lambda: None)
@@ -194,7 +204,7 @@ def test_a_404_is_a_direct_read_only_if_the_resource_has_no_row(guard, note, bui
 
     note.sql("DELETE FROM notes WHERE id = {id}")
     assert read().startswith(f"{note.resource}=")
-    with mock.patch("ringfence.guard._protection.etags.VERSION", "SELECT missing(%s)"):
+    with failing_reads(guard, lambda resource, is_direct, needs_position: not needs_position):
         assert "=" not in read()
 
 
@@ -204,7 +214,7 @@ def test_a_direct_read_has_the_version_from_before_the_middleware(guard, note, b
     direct, versioned = http.get(note.path, headers=AGENT).headers[POSITION].split(",")
     assert versioned == direct.replace("=", f";{before}=")
 
-    with mock.patch("ringfence.guard._protection.etags.DIRECT_READ", "SELECT missing(%s)"):
+    with failing_reads(guard, lambda resource, is_direct, needs_position: resource):
         header = http.get(note.path, headers=AGENT).headers[POSITION]
     assert header.startswith(f"{note.resource}=") and ";" not in header
 
@@ -240,16 +250,16 @@ def test_a_write_fails_without_install(guard, note, adapter):
     ],
 )
 def test_only_a_whole_resource_or_its_absence_is_a_direct_read(method, status, expected):
-    direct = DirectRead("note/1", lambda _: None)
+    direct = DirectRead("note/1", lambda *_: '{"version": null}')
     assert Arrival("p").headers(method, status, (), direct).get(POSITION) == expected
     assert not Arrival("p").headers(method, status, ["ringfence-outcome"], direct)
 
 
 def test_a_service_has_one_position_and_none_for_a_lookup():
-    assert arrive([lambda: "a.2", lambda: "a.1"], "GET", (), None).position == "a.1"
-    assert arrive([lambda: "a.1"], "GET", ["ringfence-lookup"], None).position is None
+    assert arrive({1: lambda: "a.2", 2: lambda: "a.1"}, "GET", (), None).position == "a.1"
+    assert arrive({1: lambda: "a.1"}, "GET", ["ringfence-lookup"], None).position is None
     with pytest.raises(ConfigurationError, match="several databases"):
-        arrive([lambda: "a.1", lambda: "b.1"], "GET", (), None)
+        arrive({1: lambda: "a.1", 2: lambda: "b.1"}, "GET", (), None)
 
 
 @pytest.mark.parametrize(

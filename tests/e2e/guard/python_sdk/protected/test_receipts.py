@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 from ringfence.guard import Write
-from ringfence.guard._cluster.receipts import Receipts, for_cluster
 
 from .support import Row
 
@@ -15,10 +14,10 @@ EDIT = "UPDATE notes SET text = 'agent' WHERE id = {}"
 
 @pytest.fixture
 def receipt_of(guard, monkeypatch):
-    monkeypatch.setattr(guard, "_services", replace(guard._services, receipts=Receipts(None)))
+    monkeypatch.setattr(guard, "_services", replace(guard._services, has_receipts=True))
 
     def receipt_of(note: Row) -> Any:
-        return for_cluster(note.sql("DELETE FROM ringfence.outbox RETURNING body"))
+        return note.sql("DELETE FROM ringfence.outbox RETURNING body::jsonb")
 
     return receipt_of
 

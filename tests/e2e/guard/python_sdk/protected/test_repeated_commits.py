@@ -6,7 +6,7 @@ import threading
 import psycopg
 import pytest
 from ringfence.guard._database.commit_counts import CommitCount, counting, watch_commits
-from ringfence.guard._database.database import entered, resolved
+from ringfence.guard._database.coroutines import entered, resolved
 from sqlalchemy.exc import IntegrityError
 
 from .store import ANN, STACKS, Entry, set_price

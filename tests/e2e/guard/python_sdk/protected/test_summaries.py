@@ -168,19 +168,19 @@ def test_a_second_commit_needs_atomic(note, grants, atomic):
     assert atomic or b"`atomic`" in response.body
 
 
-def test_an_old_schema_fails_clearly(dsn, monkeypatch):
-    # This stands for a database that was restored after the guard had checked it.
-    monkeypatch.setattr(Guard, "_prepare_schema", lambda _: None)
-    monkeypatch.setattr("ringfence.guard._database.migrations._pending", lambda _: {})
-    with psycopg.connect(dsn, autocommit=True) as db:
+def test_an_old_schema_fails_clearly(dsn):
+    with (
+        local_grants(guard := Guard(dsn, agent=agent_of)) as grants,
+        psycopg.connect(dsn, autocommit=True) as db,
+    ):
+        # This stands for a database that was restored after the guard had checked it.
+        db.execute("DROP SCHEMA ringfence CASCADE")
         db.execute(SCHEMA_0_1_7)
         db.execute(SCHEMA)
-        with local_grants(guard := Guard(dsn, agent=agent_of)) as grants:
-            note = Row(guard, grants, db, db)
-            for held in (note.resource, "note/0"):
-                with pytest.raises(ConfigurationError, match="too old for `summary`"):
-                    note.write(holding(grants, note.headers(), held), summary=True)
-            assert note.text == "old"
+        note = Row(guard, grants, db, db)
+        with pytest.raises(ConfigurationError, match=r"out of date; call `ringfence.guard.migrate"):
+            note.write(note.headers())
+        assert note.text == "old"
 
 
 def test_discovery_has_the_options_only_if_they_are_set(guard, note):

@@ -34,7 +34,7 @@ from .._common.messages import (
     split_status,
 )
 from .._common.rejection import Json, Rejection
-from .._database.database import resolved
+from .._database.coroutines import resolved
 from .._database.drivers import outage_response
 from .._database.marks import RequestMark, in_request
 from .._database.request_state import tracking_request
@@ -286,7 +286,7 @@ class _ArrivalMiddleware:
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         scope.setdefault(RECEIVED_AT, time.monotonic())
-        send = await tagging(self._owner.routes, self._flatten, scope, send)
+        send = await tagging(self._owner.routes, self._flatten, scope, send, self._inner.takes_position)
         with tracking(scope) if scope.get("method", "GET") not in READ_METHODS else nullcontext():
             await self._inner(scope, receive, send)
 

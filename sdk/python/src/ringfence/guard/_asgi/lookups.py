@@ -12,6 +12,7 @@ from starlette.responses import Response
 from starlette.routing import Match
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from .._web.screening import SCREENING
 from .._web.startup import Endpoint, answer_lookup, endpoint_of
 from .._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 
@@ -39,7 +40,9 @@ class LookupMiddleware:
         async def send_with_guard_id(message: Message) -> None:
             if message["type"] == "http.response.start" and "headers" in message:
                 sent = MutableHeaders(scope=message)
-                if OUTCOME_HEADER in sent and (endpoint := find(unrouted["method"])):
+                # The screening has usually routed the request already.
+                screened = getattr(scope.get(SCREENING), "declared", None)
+                if OUTCOME_HEADER in sent and (endpoint := screened or find(unrouted["method"])):
                     sent[GUARD_HEADER] = endpoint.guard._id
             await send(message)
 

@@ -13,7 +13,7 @@ from .._common.messages import problem_response
 from .._guard import Guard
 from .._protection.caching import limit_caching
 from .._protection.etags import read_of
-from .._protection.positions import ABSENT, ARRIVAL, arrive
+from .._protection.positions import ABSENT, ARRIVAL, Arrival, arrive, needs_position
 from .._route.sharing import wants_position
 from .._web.startup import endpoint_of
 from .etags import routed_scope
@@ -28,7 +28,13 @@ class PositionMiddleware:
         self._owner = owner
         self._flatten = flatten
         # The application's lifespan can still add routes.
-        self._readers = functools.cache(lambda: {guard.read_position for guard in guards()})
+        self._readers = functools.cache(lambda: {guard: guard.read_position for guard in guards()})
+
+    def takes_position(self, scope: Scope) -> bool:
+        """Whether this will take the position of a GET, and with that the version if its read is direct."""
+        headers = Headers(scope=scope)
+        is_due = scope.get("method") == "GET" and ARRIVAL not in scope and wants_position(headers)
+        return is_due and bool(self._readers()) and needs_position("GET", headers, None)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # An application in which this one is mounted has taken an earlier position.
@@ -44,8 +50,11 @@ class PositionMiddleware:
         view = getattr(routed.get("endpoint"), method.lower(), routed.get("endpoint"))
         endpoint, read = endpoint_of(view), read_of(view)
         route = endpoint.route if endpoint else None
-        direct = read.direct(routed["path_params"], scope["query_string"]) if read else None
+        if not needs_position(method, headers, route):
+            scope[ARRIVAL] = Arrival()
+            return await self._app(scope, receive, send)
 
+        direct = read.direct(routed["path_params"], scope["query_string"]) if read else None
         arrival = scope[ARRIVAL] = await run_in_threadpool(
             arrive, self._readers(), method, headers, route, direct
         )

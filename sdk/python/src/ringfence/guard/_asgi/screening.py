@@ -17,7 +17,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from .._common.messages import problem_response
-from .._database.database import resolved
+from .._database.coroutines import resolved
 from .._database.marks import mark_cleanup, request_mark
 from .._route.sharing import READ_METHODS
 from .._web.screening import SCREENING, Screening, one_per_guard, refuser_among

@@ -1,14 +1,14 @@
 """The guard's own lasting database connections, on which every call has a deadline."""
 
 import queue
-import socket
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import time
+from contextlib import AbstractContextManager, suppress
 from typing import Any
 
 import psycopg
 
+from .._common.overrides import overridden
 from .._database.connection import DEADLINE_S, Connection, Source, connect
 
 # Otherwise the server would keep waiting for a lock after the client has given up.
@@ -98,26 +98,18 @@ def _silent(deadline_s: float) -> psycopg.OperationalError:
     return psycopg.OperationalError(f"the database did not respond within {deadline_s:g} s")
 
 
-@contextmanager
-def _deadline(connection: Connection, deadline_s: float) -> Iterator[None]:
-    """psycopg has no client-side timeout, and only a shutdown interrupts a read in another thread."""
-    expired = threading.Event()
+def _deadline(connection: Connection, deadline_s: float) -> AbstractContextManager[None]:
+    """psycopg has no client-side timeout, but resumes the steps of a silent query several times a second."""
+    plain_wait, ends_at = connection.wait, time.monotonic() + deadline_s
 
-    def interrupt() -> None:
-        expired.set()
-        with suppress(OSError):
-            duplicate.shutdown(socket.SHUT_RDWR)
-
-    with socket.socket(fileno=socket.dup(connection.fileno())) as duplicate:
-        timer = threading.Timer(deadline_s, interrupt)
-        timer.daemon = True
-        timer.start()
+    def limited(steps: Any) -> Any:
+        ready = None
         try:
-            yield
-        except psycopg.OperationalError as error:
-            if expired.is_set():
-                raise _silent(deadline_s) from error
-            raise
-        finally:
-            timer.cancel()
-            timer.join()
+            while True:
+                ready = yield steps.send(ready)
+                if not ready and time.monotonic() > ends_at:
+                    raise _silent(deadline_s)
+        except StopIteration as stop:
+            return stop.value
+
+    return overridden(connection, wait=lambda steps, **options: plain_wait(limited(steps), **options))

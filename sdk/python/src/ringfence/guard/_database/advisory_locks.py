@@ -5,7 +5,7 @@ A handler unlocks after what it takes for its commit. The next holder would not 
 
 import re
 
-RETAIN = "SELECT ringfence.retain_advisory_locks()"
+RETAIN = "SELECT ringfence.checkpoint(checks_changes => false, retains_locks => true)"
 
 _UNLOCK = re.compile(r"\bpg_advisory_unlock", re.IGNORECASE)
 

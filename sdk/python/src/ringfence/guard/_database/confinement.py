@@ -23,6 +23,7 @@ _TOKEN = re.compile(
 _COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 
 _WRITE_KEYWORD = re.compile(r"\b(copy|delete|insert|merge|truncate|update)\b", re.IGNORECASE)
+_CHANGE = re.compile(r"\s*(delete|insert|merge|update)\b", re.IGNORECASE)
 _IDENTIFIER = r'(?:"[^"]+"|\w[\w$]*)'
 _TABLE = rf"{_IDENTIFIER}(?: \. {_IDENTIFIER})?"
 _WRITE = re.compile(
@@ -59,6 +60,8 @@ class Confinement:
         """Whether the handler's last advisory unlock could not run, so that its session keeps the lock."""
         self.needs_commit = True
         """Whether the handler has not committed yet, or has written since. Only SQLAlchemy needs this."""
+        self.has_likely_change = False
+        """Whether a statement since the last commit looks like a change. This only saves a round trip."""
         self.has_committed = False
         """Whether the guard has sent a commit of the handler's, so that a rollback cannot undo the write."""
         self.failure: Exception | None = None
@@ -96,6 +99,7 @@ class Confinement:
         """
         self.queries += 1
         self.require_open(is_idle)
+        self.has_likely_change = self.has_likely_change or bool(_CHANGE.match(query))
         for statement in _statements(query) if _KEYWORD.search(query) else ():
             if self.ended:
                 raise transaction_ended()

@@ -10,7 +10,8 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import tuple_row
 
 from ...errors import ConfigurationError
-from .database import Database, run_blocking
+from .coroutines import run_blocking
+from .database import Database
 from .psycopg import Psycopg
 
 T = TypeVar("T")

@@ -1,18 +1,22 @@
 """One interface to the application's connection or session.
 
-The methods are coroutines so that the write protocol exists once. On a synchronous driver they never suspend.
+The methods are coroutines so that the write protocol exists once.
 """
 
 import asyncio
 import inspect
-import json
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 
+from psycopg.pq import TransactionStatus
+
+from . import pipeline
 from .commits import Commits
 from .confinement import Confinement
+from .coroutines import entered, resolved
+from .statements import Statement, call, encoded
 
 T = TypeVar("T")
 ErrorListener = Callable[[Exception], None]
@@ -21,42 +25,17 @@ ErrorListener = Callable[[Exception], None]
 IDENTITY = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never suspends, without an event loop."""
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result
-    coroutine.close()
-    raise TypeError("a synchronous write tried to await; use an async connection and `execute_async`")
-
-
-async def resolved(value: Any) -> Any:
-    return await value if inspect.isawaitable(value) else value
-
-
-def encoded(parameters: Sequence[object]) -> list[object]:
-    return [json.dumps(each) if isinstance(each, dict | list) else each for each in parameters]
-
-
-def entered(context: Any) -> AbstractAsyncContextManager[Any]:
-    """Adapt a synchronous or asynchronous context manager to `async with`."""
-    return context if hasattr(context, "__aenter__") else _Synchronous(context)
-
-
-class _Synchronous:
-    def __init__(self, context: Any) -> None:
-        self._context = context
-
-    async def __aenter__(self) -> Any:
-        return self._context.__enter__()
-
-    async def __aexit__(self, *error: object) -> Any:
-        return self._context.__exit__(*error)
+def is_idle(driver: Any) -> bool:
+    """Whether a connection of psycopg or asyncpg is outside any transaction."""
+    if hasattr(driver, "pgconn"):
+        return bool(driver.pgconn.transaction_status == TransactionStatus.IDLE)
+    return not driver.is_in_transaction()
 
 
 class Database(ABC):
+    has_handler_savepoint = True
+    """Whether a handler with its own blocks needs `HANDLER_SAVEPOINT`, which the guard sets in advance."""
+
     def __init__(self, native: Any) -> None:
         self.native = native
         self.is_async = inspect.iscoroutinefunction(native.commit)
@@ -66,6 +45,7 @@ class Database(ABC):
         """Whether the transaction has a handler's finished write, and not only the guard's own records."""
         self.has_earlier_work = False
         """Whether the guard must end a transaction that the application has begun, as in a dependency."""
+        self._until_commit: ExitStack | None = None
 
     @abstractmethod
     def in_transaction(self) -> bool: ...
@@ -73,6 +53,48 @@ class Database(ABC):
     @abstractmethod
     def atomic(self) -> Any:
         """Return the driver's context manager for a transaction, or for a savepoint within an open one."""
+
+    @asynccontextmanager
+    async def outermost(self) -> AsyncIterator[None]:
+        """Begin a transaction, or take over the one with the earlier work, and end it with the block.
+
+        The block must start with `send`, and can end with `send_with_commit`.
+        """
+        try:
+            with ExitStack() as self._until_commit:
+                async with entered(self._outermost()):
+                    yield
+        finally:
+            self._until_commit = None
+
+    def _outermost(self) -> Any:
+        return self._taking_over() if self.has_earlier_work else self.atomic()
+
+    @asynccontextmanager
+    async def _taking_over(self) -> AsyncIterator[None]:
+        try:
+            yield
+            await self.commit()
+        except BaseException:
+            with suppress(Exception):
+                await self.discard_earlier_work()
+            raise
+
+    @abstractmethod
+    async def send(self, *statements: Statement) -> None:
+        """Run statements up to the first error, in one round trip if the driver can."""
+
+    async def send_with_commit(self, statement: Statement) -> bool:
+        """Leave a statement to the commit of `outermost`. Return false if that is not possible."""
+        if not (self._until_commit and await self._commits_only_driver()):
+            return False
+        if is_possible := pipeline.is_available(driver := await self.driver_connection()):
+            self._until_commit.enter_context(pipeline.sending_with_commit(driver, statement))
+        return is_possible
+
+    async def _commits_only_driver(self) -> bool:
+        """Whether the commit reaches the driver and no other database, which a rejection must stop too."""
+        return True
 
     @abstractmethod
     def confined(self, confinement: Confinement) -> Any:
@@ -112,9 +134,17 @@ class Database(ABC):
     @abstractmethod
     async def _row(self, query: str, parameters: Sequence[object]) -> Any: ...
 
+    async def _result(self, statement: Statement) -> Any:
+        return await self._row(statement.query, encoded(statement.parameters))
+
     async def value(self, query: str, *parameters: object) -> Any:
         """Return the first column of a query's only row. Dicts and lists are sent as JSON text."""
         return (await self._row(query, encoded(parameters)))[0]
+
+    async def call(self, function: str, /, **arguments: Any) -> Any:
+        """Call a function of the API, and return its result as JSON. See `statements.call`."""
+        await self.send(statement := call(function, **arguments))
+        return statement.json
 
     async def commit(self) -> None:
         if self.in_transaction():

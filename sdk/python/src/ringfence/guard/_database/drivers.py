@@ -16,6 +16,7 @@ from .._common.rejection import Rejection, from_verdict
 from . import psycopg_patches
 from .database import Database, ErrorListener
 from .marks import Watch
+from .migrations import outdated_schema
 from .psycopg import Psycopg
 
 SUPPORTED = (
@@ -32,6 +33,8 @@ _SCOPED_TYPES = (("sqlalchemy.orm", "scoped_session"), ("sqlalchemy.ext.asyncio"
 # Lock timeout, deadlock, serialization failure, statement timeout, a standby and too many connections.
 _BUSY_STATES = ("55P03", "40P01", "40001", "57014", "25006", "53300")
 _REJECTED_STATES = ("RF403", "RF409", "RF412", "RF428", "RF503")
+# A missing schema and a missing function, as after a restore of an old backup.
+_UNDEFINED_STATES = ("3F000", "42883")
 _POOL_TIMEOUT_TYPES = (("sqlalchemy.exc", "TimeoutError"),)
 # Connection errors, a server shutdown and the timeout of an idle transaction.
 _DISCONNECTED_STATES = ("08", "57P", "25P03")
@@ -158,8 +161,11 @@ def raised_rejection(error: BaseException) -> Rejection | None:
 
 def explain_misuse(error: BaseException) -> None:
     """Replace the SQL functions' advice, which is for their direct callers."""
-    if (cause := _driver_error(error)) and getattr(cause, "sqlstate", None) == "RF500":
-        message = str(cause).partition("\n")[0]
+    cause = _driver_error(error)
+    state, message = getattr(cause, "sqlstate", None), str(cause).partition("\n")[0]
+    if state in _UNDEFINED_STATES and "ringfence" in message:
+        raise outdated_schema() from error
+    if state == "RF500":
         advice = "use READ COMMITTED, and commit only through the connection or session that the guard uses"
         # An error about a protected table already names its next step.
         raise ConfigurationError(message if ";" in message else f"{message}; {advice}") from error

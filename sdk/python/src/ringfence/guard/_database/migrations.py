@@ -68,9 +68,13 @@ def yielding_transaction(connection: Any) -> Iterator[Run]:
 def require_migrated(database: Source) -> None:
     with connect(database) as connection, transaction_on(connection) as run:
         if _pending(run):
-            raise ConfigurationError(
-                "the `ringfence` schema is missing or out of date; call `ringfence.guard.migrate(database)`"
-            )
+            raise outdated_schema()
+
+
+def outdated_schema() -> ConfigurationError:
+    return ConfigurationError(
+        "the `ringfence` schema is missing or out of date; call `ringfence.guard.migrate(database)`"
+    )
 
 
 def _pending(run: Run) -> dict[str, str]:

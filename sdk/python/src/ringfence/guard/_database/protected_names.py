@@ -3,16 +3,15 @@
 from collections.abc import Iterable
 
 from .database import IDENTITY
+from .statements import literal
 
 _FIND_PROTECTED = f"""
     SELECT tgrelid::regclass::text, {IDENTITY} FROM pg_catalog.pg_trigger
     WHERE starts_with(tgname, 'ringfence_record') AND tgrelid IN ({{}}) LIMIT 1"""
-# Hexadecimal text needs no quoting, and the drivers have different placeholders.
-_TABLE = "to_regclass(convert_from(decode('{}', 'hex'), 'UTF8'))"
 
 
 def regclass_of(name: str) -> str:
-    return _TABLE.format(name.encode().hex())
+    return f"to_regclass({literal(name)})"
 
 
 def protected_among(names: Iterable[str]) -> str:

@@ -1,32 +1,36 @@
 """Writes through a psycopg connection."""
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Any
 
 from psycopg.rows import tuple_row
 
 from ...errors import ConfigurationError
 from .._common.overrides import overridden
+from . import pipeline
 from .commits import Commits
 from .confinement import Confinement
-from .database import Database, entered, resolved
+from .coroutines import entered, resolved
+from .database import Database, is_idle
 from .psycopg_patches import (
     Savepoints,
     confined,
+    counting_as_block,
     imitating_autocommit,
-    is_idle,
     open_blocks,
     plain_transaction,
     require_patchable,
 )
+from .statements import Statement, send_each
 
 
 class Psycopg(Database):
     def __init__(self, native: Any) -> None:
         super().__init__(native)
         self._expects_autocommit = native.autocommit and not self.in_transaction()
-        self._block: Any = None
+        self._outer_savepoint: str | None = None
+        self._must_begin = False
         self._savepoints: Savepoints | None = None
 
     def in_transaction(self) -> bool:
@@ -34,8 +38,36 @@ class Psycopg(Database):
 
     @asynccontextmanager
     async def atomic(self) -> AsyncIterator[None]:
-        async with entered(plain_transaction(self.native)()) as self._block:
+        async with entered(plain_transaction(self.native)()) as block:
+            self._outer_savepoint = block.savepoint_name
             yield
+
+    @asynccontextmanager
+    async def _outermost(self) -> AsyncIterator[None]:
+        """psycopg's `transaction()` would send BEGIN and COMMIT by themselves."""
+        if not (self.has_earlier_work or pipeline.is_available(self.native)):
+            async with self.atomic():
+                yield
+            return
+
+        self._outer_savepoint, self._must_begin = None, not self.has_earlier_work
+        try:
+            with counting_as_block(self.native):
+                yield
+            await resolved(self.native.commit())
+        except BaseException:
+            self.has_earlier_work = self._must_begin = False
+            with suppress(Exception):
+                await self.rollback()
+            raise
+
+    async def send(self, *statements: Statement) -> None:
+        if not pipeline.is_available(self.native):
+            return await send_each(statements, self._result)
+        if self.is_pooled:
+            self.native.prepare_threshold = None
+        begins, self._must_begin = self._must_begin, False
+        await pipeline.send(self.native, statements, begins)
 
     async def require_patchable(self) -> None:
         require_patchable(self.native)
@@ -45,8 +77,7 @@ class Psycopg(Database):
 
     @asynccontextmanager
     async def taking_commits(self, commits: Commits) -> AsyncIterator[None]:
-        self._savepoints = Savepoints(self.native, commits, self._block.savepoint_name)
-        await self._savepoints.begin()
+        self._savepoints = Savepoints(self.native, commits, self._outer_savepoint, self.has_earlier_work)
         with overridden(self.native, **self._savepoints.methods(self.is_async)):
             yield
 
@@ -75,4 +106,8 @@ class Psycopg(Database):
             self.native.prepare_threshold = None
         async with entered(self.native.cursor(row_factory=tuple_row)) as cursor:
             await resolved(cursor.execute(query, parameters))
-            return await resolved(cursor.fetchone())
+            return (
+                await resolved(cursor.fetchone())
+                if query.startswith("SELECT") or cursor.description
+                else None
+            )

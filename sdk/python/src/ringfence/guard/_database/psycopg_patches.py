@@ -12,10 +12,12 @@ from psycopg.rows import tuple_row
 
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
-from .commit_check import CHECK_COMMIT
+from . import pipeline
 from .commits import Commits
 from .confinement import Confinement, controls_transaction, written_tables
-from .database import ErrorListener, encoded, resolved, run_blocking
+from .coroutines import resolved, run_blocking
+from .database import ErrorListener, is_idle
+from .statements import HANDLER_SAVEPOINT, Statement, encoded, send_each
 
 Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
 Cursor = psycopg.Cursor[Any] | psycopg.AsyncCursor[Any]
@@ -29,7 +31,7 @@ _AUTOCOMMIT = "x_ringfence_autocommit"
 _SAVEPOINTS = "x_ringfence_savepoints"
 _QUERY_METHODS = ("execute", "executemany", "copy", "stream")
 _STATEMENT = "SAVEPOINT ringfence_statement"
-_SET = "SAVEPOINT ringfence_handler"
+_SET = f"SAVEPOINT {HANDLER_SAVEPOINT}"
 _CHECK = "SAVEPOINT ringfence_check"
 
 
@@ -45,8 +47,14 @@ def open_blocks(connection: Connection) -> int:
     return getattr(connection, "_num_transactions", 0)
 
 
-def is_idle(connection: Connection) -> bool:
-    return connection.pgconn.transaction_status == TransactionStatus.IDLE
+@contextmanager
+def counting_as_block(connection: Connection) -> Iterator[None]:
+    """Make psycopg refuse `commit` and `rollback`, as within `transaction()`."""
+    connection._num_transactions += 1
+    try:
+        yield
+    finally:
+        connection._num_transactions -= 1
 
 
 def text_of(query: object, connection: Connection) -> str:
@@ -117,9 +125,16 @@ class Unchecked:
     async def run(self, statement: str) -> None:
         await resolved(self._cursor().execute(statement, prepare=False))
 
-    async def value(self, query: str, *parameters: object) -> Any:
-        cursor = await resolved(self._cursor().execute(query, encoded(parameters), prepare=False))
-        return (await resolved(cursor.fetchone()))[0]
+    async def send(self, *statements: Statement) -> None:
+        if pipeline.is_available(self._connection):
+            await pipeline.send(self._connection, statements)
+        else:
+            await send_each(statements, self._result)
+
+    async def _result(self, statement: Statement) -> Any:
+        query, parameters = statement.query, encoded(statement.parameters) or None
+        cursor = await resolved(self._cursor().execute(query, parameters, prepare=False))
+        return await resolved(cursor.fetchone()) if query.startswith("SELECT") else None
 
     def _cursor(self) -> Any:
         is_async = isinstance(self._connection, psycopg.AsyncConnection)
@@ -203,10 +218,13 @@ def plain_transaction(connection: Connection) -> Method:
 class Savepoints:
     """Stands in for the transaction methods of a connection. A savepoint marks the handler's last commit.
 
-    `outer` is the guard's own savepoint, if the application had begun the transaction.
+    `outer` is the guard's own savepoint, if it has one. `has_earlier_work` means that the application has
+    begun the transaction.
     """
 
-    def __init__(self, connection: Connection, commits: Commits, outer: str | None) -> None:
+    def __init__(
+        self, connection: Connection, commits: Commits, outer: str | None, has_earlier_work: bool
+    ) -> None:
         self.plain_transaction = plain_transaction(connection)
         self._connection = connection
         self._commits = commits
@@ -214,8 +232,10 @@ class Savepoints:
         self._sql = Unchecked(connection)
         self._outer = [outer] if outer else []
         self._outer_blocks = open_blocks(connection)
-        self._settled_queries: int | None = None
-        self._is_set = False
+        self._is_set = commits.has_own_blocks
+        # If the application had begun the transaction, a person's handler would also start in it.
+        is_settled = self._is_set and not (outer or has_earlier_work)
+        self._settled_queries = self._confinement.queries if is_settled else None
 
     def methods(self, is_async: bool) -> dict[str, object]:
         if is_async:
@@ -228,12 +248,6 @@ class Savepoints:
             _SAVEPOINTS: self,
         }
 
-    async def begin(self) -> None:
-        if self._commits.has_own_blocks:
-            await self._set()
-        if self._outer:
-            self._settled_queries = None  # A person's handler would also start in that transaction.
-
     async def check_statement(self, query: str) -> None:
         """Check the changes after a write that would have committed by itself."""
         commits = self._connection.autocommit and self._commits.has_own_blocks and self._is_outside_blocks()
@@ -243,7 +257,7 @@ class Savepoints:
     async def commit_saved_rows(self) -> None:
         is_open = self._connection.pgconn.transaction_status == TransactionStatus.INTRANS
         if is_open and await self._commits.prepare(self._sql):
-            await self._commits.commit(self._sql, self._outer)
+            await self._commits.commit_prepared(self._sql, self._outer)
 
     async def _commit(self, is_block: bool = False) -> None:
         if not self._is_outside_blocks():
@@ -254,15 +268,15 @@ class Savepoints:
 
         self._confinement.require_open(is_idle(self._connection))
         try:
-            is_real = await self._commits.prepare(self._sql, is_block)
+            is_pipelined = pipeline.is_available(self._connection)
+            is_real = await self._commits.commit(self._sql, self._outer, is_pipelined, is_block)
         except psycopg.Error:
             if not self._confinement.failure and (is_block or not self._connection.autocommit):
                 await self._return_to_savepoint()  # A deferred constraint has failed the commit.
             raise
 
         if is_real:
-            await self._commits.commit(self._sql, self._outer)
-            await self._set()
+            self._is_set, self._settled_queries = True, self._confinement.queries
         elif not self._is_in_pipeline():  # A pipeline takes one statement at a time.
             await self._check(f"RELEASE {_SET if self._is_set else _CHECK}; {_SET}")
             self._is_set = True
@@ -277,6 +291,7 @@ class Savepoints:
         self._is_set = True
 
     async def _return_to_savepoint(self) -> None:
+        self._confinement.has_likely_change = False
         if self._is_set:
             await self._run(f"ROLLBACK TO {_SET}")
         else:
@@ -285,7 +300,7 @@ class Savepoints:
     async def _check(self, release: str) -> None:
         self._confinement.raise_failure()
         try:
-            await self._run(f"{_CHECK}; {CHECK_COMMIT}; {release}")
+            await self._run("; ".join([_CHECK, *self._commits.checkpoint(), release]))
         except psycopg.Error:
             # A failed commit leaves the connection usable, so that the handler can release its locks.
             if self._confinement.failure:

@@ -4,11 +4,12 @@ import json
 
 from ...errors import ConfigurationError
 from .connection import Source, transact
-from .database import IDENTITY, Database, entered
+from .coroutines import entered
+from .database import IDENTITY, Database
 
-_MARK = "SELECT set_config('ringfence.checking', 'on', true)"
+_MARK = "SELECT set_config('ringfence_python.checking', 'on', true)"
 _PROBE = f"""
-    SELECT jsonb_build_array(current_setting('ringfence.checking', true),
+    SELECT jsonb_build_array(current_setting('ringfence_python.checking', true),
         current_setting('transaction_isolation'), current_database(), {IDENTITY}, pg_backend_pid())::text"""
 _NO_TRANSACTION = "25P01"
 

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, inspect
+from sqlalchemy import Connection, Engine, inspect
 from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
 from sqlalchemy.orm import Session
 
@@ -14,10 +14,12 @@ from .._common.rejection import Rejection
 from . import psycopg_patches
 from .commits import Commits
 from .confinement import Confinement
+from .coroutines import run_blocking
 from .database import Database
-from .sqlalchemy_equal_values import checking_equal_values
+from .sqlalchemy_equal_values import checking_equal_values, with_position_checks
 from .sqlalchemy_hooks import holding_hooks, in_phase
-from .sqlalchemy_patches import Savepoints, confined, require_patchable, roll_back, row_of
+from .sqlalchemy_patches import Savepoints, Sender, confined, require_patchable, roll_back, row_of
+from .statements import Statement
 
 T = TypeVar("T")
 
@@ -54,11 +56,14 @@ class SqlAlchemy(Database):
 
     @asynccontextmanager
     async def taking_commits(self, commits: Commits) -> AsyncIterator[None]:
-        db, savepoints = await self._sync(lambda db: (db, Savepoints(db, commits)))
+        db, connection, savepoints = await self._sync(
+            lambda db: (db, _connection(db), Savepoints(db, commits))
+        )
         try:
-            with overridden(db, **savepoints.methods()):
-                yield
-            await self._sync(lambda _: savepoints.finish())
+            with with_position_checks(connection, commits.checks_positions):
+                with overridden(db, **savepoints.methods()):
+                    yield
+                await self._sync(lambda _: savepoints.finish())
         except Exception:
             with suppress(Exception):  # The guard's own rollback follows.
                 await self._sync(lambda _: savepoints.end(keep=False))
@@ -86,16 +91,30 @@ class SqlAlchemy(Database):
         driver = await self._sync(_psycopg_connection)
         return int(driver.info.backend_pid) if driver else None
 
-    async def _row(self, query: str, parameters: Sequence[object]) -> Any:
-        def run(db: Session | Connection) -> Any:
-            if self.is_pooled and (driver := _psycopg_connection(db)):
-                driver.prepare_threshold = None
-            if isinstance(db, Session):
-                # Pending ORM changes must fail here, because a preview never reaches the commit.
-                db.flush()
-            return row_of(_connection(db), query, parameters)
+    async def send(self, *statements: Statement) -> None:
+        await self._sync(lambda db: run_blocking(Sender(self._flushed(db)).send(*statements)))
 
-        return await self._sync(run)
+    async def _commits_only_driver(self) -> bool:
+        def commits_only_driver(db: Session | Connection) -> bool:
+            if not isinstance(db, Session):
+                return True
+            db.flush()
+            connections = set(getattr(db.get_transaction(), "_connections", {}).values())
+            # A session that is bound to a connection may leave the commit to its owner.
+            return len(connections) == 1 and not db.twophase and isinstance(db.get_bind(), Engine)
+
+        return await self._sync(commits_only_driver)
+
+    async def _row(self, query: str, parameters: Sequence[object]) -> Any:
+        return await self._sync(lambda db: row_of(self._flushed(db), query, parameters))
+
+    def _flushed(self, db: Session | Connection) -> Connection:
+        if self.is_pooled and (driver := _psycopg_connection(db)):
+            driver.prepare_threshold = None
+        if isinstance(db, Session):
+            # Pending ORM changes must fail here, because a preview never reaches the commit.
+            db.flush()
+        return _connection(db)
 
     async def _sync(self, call: Callable[[Any], T]) -> T:
         result: T = await self.native.run_sync(call) if self.is_async else call(self.native)

@@ -6,17 +6,23 @@ pass unchecked. An update that changes nothing is enough for the triggers to che
 
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from sqlalchemy import Column, Connection, Table, bindparam, event, inspect
 from sqlalchemy.orm import Mapper, RelationshipDirection, Session
 
 from ..._common.log import guard_log as log
+from .._common.overrides import overridden
 from .protected_names import protected_among
 from .translated_tables import quoted_name
 
-_IS_CHECKED = "SELECT 1 WHERE current_setting('ringfence.checks_positions', true) = 'on' AND EXISTS ({})"
+# The attribute of a connection whose write checks the read position of each row.
+_CHECKS_POSITIONS = "x_ringfence_checks_positions"
+
+
+def with_position_checks(connection: Connection, checks_positions: bool) -> AbstractContextManager[None]:
+    return overridden(connection, **{_CHECKS_POSITIONS: checks_positions})
 
 
 @contextmanager
@@ -74,10 +80,10 @@ def _is_writable(column: Column[Any]) -> bool:
 
 def _is_checked(connection: Connection, table: Table) -> bool:
     """An update of an unprotected table would check nothing, and the guard would reject it."""
-    if connection.dialect.name != "postgresql":
+    if not getattr(connection, _CHECKS_POSITIONS, False):
         return False
     name = quoted_name(connection.schema_for_object(table), table.name)
-    return connection.exec_driver_sql(_IS_CHECKED.format(protected_among([name]))).first() is not None
+    return connection.exec_driver_sql(protected_among([name])).first() is not None
 
 
 def _update(

@@ -5,7 +5,7 @@ An async session or connection delegates to a synchronous one, so these patches 
 
 import functools
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any
 
 from sqlalchemy import Connection, Engine, TextClause, event, text
@@ -15,22 +15,27 @@ from sqlalchemy.orm import Session
 
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
-from .commit_check import CHECK_COMMIT
+from . import pipeline
 from .commits import Commits
 from .confinement import Confinement, written_tables
-from .database import ErrorListener, encoded, run_blocking
+from .coroutines import run_blocking
+from .database import ErrorListener, is_idle
 from .marks import unmarked
-from .psycopg_patches import is_idle, text_of
+from .psycopg_patches import text_of
 from .sqlalchemy_hooks import has_changes, hooks_of, in_phase, require_patchable_hooks
+from .statements import HANDLER_SAVEPOINT, Statement, encoded, savepoint, send_each
 
 # A flush can make a listener add further changes. SQLAlchemy's commit has the same limit.
 _MAX_FLUSHES = 100
+_CHECK = "ringfence_check"
+_CONNECTION_NAMES = ("_handle_dbapi_exception", "_release_savepoint_impl", "_savepoint_impl")
 # By asyncpg's connection, which has no `__dict__`.
 _ERROR_LISTENERS: dict[object, ErrorListener] = {}
 
 
 def require_patchable(db: Session | Connection) -> None:
     require_names("SQLAlchemy", db, "__dict__", "dispatch", "get_nested_transaction")
+    require_names("SQLAlchemy", Connection, *_CONNECTION_NAMES)
     if isinstance(db, Session):
         require_patchable_hooks(db)
 
@@ -62,8 +67,7 @@ def confined(connection: Connection, driver: Any, confinement: Confinement) -> I
     """Check each query before it is sent. `driver` is the connection of psycopg or asyncpg."""
 
     def check(_connection: object, _cursor: object, query: str, *_: object) -> None:
-        idle = is_idle(driver) if hasattr(driver, "pgconn") else not driver.is_in_transaction()
-        run_blocking(confinement.prepare(text_of(query, driver), idle, connection.exec_driver_sql))
+        run_blocking(confinement.prepare(text_of(query, driver), is_idle(driver), connection.exec_driver_sql))
         confinement.needs_commit = confinement.needs_commit or bool(written_tables(query))
         if confinement.closed_cursors:
             event.listen(connection, "commit", _reject_commit)
@@ -80,8 +84,7 @@ def confined(connection: Connection, driver: Any, confinement: Confinement) -> I
 def _reject_commit(connection: Connection) -> None:
     """Make the server fail the commit. An exception here would leave its transaction open."""
     log.debug("the handler commits after CLOSE ALL, so its commit must fail")
-    declaration = "DECLARE ringfence_unfinished CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()"
-    connection.connection.cursor().execute(declaration)
+    connection.connection.cursor().execute("SELECT ringfence.hold_commit('the handler''s resource')")
 
 
 @contextmanager
@@ -127,33 +130,78 @@ def _statement(query: str, count: int) -> TextClause:
     return text(query % tuple(f":p{number}" for number in range(count)))
 
 
-class _Unchecked:
+class Sender:
     """Sends the guard's own statements. On an async connection, it must run in SQLAlchemy's greenlet."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    async def run(self, statement: str) -> None:
-        # With a mark, asyncpg would prepare the statement again.
-        with unmarked(), closing(self._connection.connection.cursor()) as cursor:
-            cursor.execute(statement)
+    @property
+    def is_pipelined(self) -> bool:
+        return pipeline.is_available(self._connection.connection.driver_connection)
 
-    async def value(self, query: str, *parameters: object) -> Any:
-        return row_of(self._connection, query, encoded(parameters))[0]
+    async def send(self, *statements: Statement) -> None:
+        connection = self._connection
+        if not self.is_pipelined:
+            return await send_each(statements, self._result)
+
+        pooled: Any = connection.connection
+        try:
+            if connection.dialect.is_async:
+                pooled.dbapi_connection.run_async(lambda driver: pipeline.send(driver, statements))
+            else:
+                await pipeline.send(pooled.driver_connection, statements)
+        except BaseException as error:
+            # This raises SQLAlchemy's own error, and keeps a lost connection out of the pool.
+            query = next((each.query for each in statements if not each.is_done), None)
+            connection._handle_dbapi_exception(error, query, None, None, None)
+
+    async def _result(self, statement: Statement) -> Any:
+        if statement.query.startswith("SELECT"):
+            return row_of(self._connection, statement.query, encoded(statement.parameters))
+        if not statement.query.startswith("COMMIT"):
+            self._connection.exec_driver_sql(statement.query)
+            return None
+
+        # The confinement would take this for the handler's. With a mark, asyncpg would prepare it again.
+        with unmarked(), closing(self._connection.connection.cursor()) as cursor:
+            cursor.execute(statement.query)
+        return None
+
+
+@contextmanager
+def _noting_use(driver: Any) -> Iterator[list[object]]:
+    """Yield a list that stays empty only if the block has certainly sent nothing."""
+    if not hasattr(driver, "pgconn"):
+        yield [None]
+        return
+
+    uses: list[object] = []
+    plain = driver.wait
+
+    def wait(*args: object, **options: object) -> object:
+        uses.append(None)
+        return plain(*args, **options)
+
+    with overridden(driver, wait=wait):
+        yield uses
 
 
 def _open_savepoints(connection: Connection) -> list[str]:
     names: list[str] = []
-    savepoint: Any = connection.get_nested_transaction()
-    while savepoint:
-        require_names("SQLAlchemy", savepoint, "_savepoint", "_previous_nested")
-        names.insert(0, savepoint._savepoint)
-        savepoint = savepoint._previous_nested
+    nested: Any = connection.get_nested_transaction()
+    while nested:
+        require_names("SQLAlchemy", nested, "_savepoint", "_previous_nested")
+        names.insert(0, nested._savepoint)
+        nested = nested._previous_nested
     return names
 
 
 class Savepoints:
-    """Stands in for the transaction methods of a session or connection, and for the result of `begin()`."""
+    """Stands in for the transaction methods of a session or connection, and for the result of `begin()`.
+
+    The guard sends the handler's savepoint with its other statements, and only tells SQLAlchemy about it.
+    """
 
     def __init__(self, db: Session | Connection, commits: Commits) -> None:
         self._db = db
@@ -161,10 +209,12 @@ class Savepoints:
         self._confinement = commits.confinement
         self._plain_begin: Callable[..., object] = db.begin
         self._outer = db.get_nested_transaction()
-        self._outer_names = _open_savepoints(self._connection())
+        self._connection = db.connection() if isinstance(db, Session) else db
+        self._sql = Sender(self._connection)
+        self._outer_names = _open_savepoints(self._connection)
         self._has_committed = False
         if commits.has_own_blocks:
-            self._set()
+            self._adopt()
 
     def methods(self) -> dict[str, object]:
         return {"begin": self.begin, "commit": self.commit, "rollback": self.rollback, "close": self.close}
@@ -176,53 +226,70 @@ class Savepoints:
         self._confinement.raise_failure()
         self._prepare()
         with self._outside_blocks():
-            connection, is_real = self._connection(), self._prepare_commit()
-            self.end(keep=True)
+            is_real = self._commit()
             if not is_real:
-                # A failed commit leaves the connection usable, so that the handler can release its locks.
-                with connection.begin_nested():
-                    connection.exec_driver_sql(CHECK_COMMIT)
-            else:
-                run_blocking(self._commits.commit(_Unchecked(connection), self._outer_names))
+                self._check()
 
             try:
                 if is_real:
-                    self._announce(connection)
+                    self._announce()
             finally:
                 if isinstance(self._db, Session) and self._db.expire_on_commit:
                     self._db.expire_all()
-                self._set()
+                self._adopt()
                 self._has_committed, self._confinement.needs_commit = True, False
 
-    def _prepare_commit(self) -> bool:
+    def _commit(self) -> bool:
         for _ in range(_MAX_FLUSHES):
             if not (isinstance(self._db, Session) and has_changes(self._db)):
                 break
             self._db.flush()
 
+        if isinstance(self._db, Session):
+            self._db.connection()  # This raises an error if a flush has failed, and no rollback has followed.
         try:
-            return run_blocking(self._commits.prepare(_Unchecked(self._connection())))
-        except DBAPIError:
-            if not self._confinement.failure:
+            is_real = run_blocking(self._commits.commit(self._sql, self._outer_names, self._sql.is_pipelined))
+        except Exception as error:
+            if self._confinement.ended:
+                with suppress(Exception):  # The savepoints have ended with the transaction.
+                    self._forget()
+            elif isinstance(error, DBAPIError) and not self._confinement.failure:
                 self.rollback()  # A deferred constraint has failed the commit.
             raise
+        if is_real:
+            self._forget()
+        return is_real
 
-    def _announce(self, connection: Connection) -> None:
-        """Call the listeners of the commit, and those that give each transaction its local settings."""
-        hooks = hooks_of(self._db)
+    def _check(self) -> None:
+        is_set = HANDLER_SAVEPOINT in _open_savepoints(self._connection)[len(self._outer_names) :]
+        self._forget()
+        start, end = savepoint(_CHECK), Statement(f"RELEASE {_CHECK}")
+        release = [Statement(f"RELEASE {HANDLER_SAVEPOINT}")] if is_set else []
+        checks = map(Statement, self._commits.checkpoint())
         try:
-            if hooks:
-                with unmarked():
-                    hooks.announce()
-        finally:
-            dispatch: Any = connection.dispatch
-            dispatch.begin(connection)
-            if isinstance(self._db, Session):
-                dispatch = self._db.dispatch
-                dispatch.after_begin(self._db, self._db.get_transaction(), connection)
+            self._send(*release, start, *checks, end, savepoint(HANDLER_SAVEPOINT))
+        except DBAPIError:
+            # A failed commit leaves the connection usable, so that the handler can release its locks.
+            if start.is_done and not (end.is_done or self._connection.invalidated):
+                self._send(Statement(f"ROLLBACK TO {_CHECK}"))
+            raise
 
-    def _connection(self) -> Connection:
-        return self._db.connection() if isinstance(self._db, Session) else self._db
+    def _announce(self) -> None:
+        """Call the listeners of the commit, and those that give each transaction its local settings."""
+        hooks, connection = hooks_of(self._db), self._connection
+        with _noting_use(connection.connection.driver_connection) as uses:
+            try:
+                if hooks:
+                    with unmarked():
+                        hooks.announce()
+            finally:
+                dispatch: Any = connection.dispatch
+                dispatch.begin(connection)
+                if isinstance(self._db, Session):
+                    dispatch = self._db.dispatch
+                    dispatch.after_begin(self._db, self._db.get_transaction(), connection)
+                if uses:  # The handler's rollback must not undo those settings.
+                    self._send(savepoint(HANDLER_SAVEPOINT))
 
     def rollback(self) -> None:
         if not (self._commits.has_own_blocks or self._has_committed):
@@ -234,8 +301,10 @@ class Savepoints:
             self.end(keep=False)
             if isinstance(self._db, Session):
                 self._db.expire_all()
-            self._set()
+            self._send(savepoint(HANDLER_SAVEPOINT))
+            self._adopt()
         self._confinement.needs_commit = not self._has_committed
+        self._confinement.has_likely_change = False
 
     def finish(self) -> None:
         """Keep what the handler has left uncommitted, as a dependency's commit would for a person."""
@@ -243,7 +312,7 @@ class Savepoints:
         db = self._db
         if isinstance(db, Session) and (self._confinement.needs_commit or has_changes(db)):
             self._prepare()
-        self.end(keep=True)
+        self._forget()  # The guard's commit, or the release of its own savepoint, ends them.
 
     def close(self) -> None:
         if isinstance(self._db, Session):
@@ -265,11 +334,16 @@ class Savepoints:
     def end(self, keep: bool) -> None:
         """End the savepoint, and those that the handler has left open within it."""
         with in_phase(self._db, "guard"):
-            while (savepoint := self._db.get_nested_transaction()) and savepoint is not self._outer:
+            while (nested := self._db.get_nested_transaction()) and nested is not self._outer:
                 if keep:
-                    savepoint.commit()
+                    nested.commit()
                 else:
-                    savepoint.rollback()
+                    nested.rollback()
+
+    def _forget(self) -> None:
+        """End the savepoints for SQLAlchemy, without a statement."""
+        with overridden(self._connection, _release_savepoint_impl=lambda name: None):
+            self.end(keep=True)
 
     def _prepare(self) -> None:
         if hooks := hooks_of(self._db):
@@ -279,7 +353,12 @@ class Savepoints:
         """SQLAlchemy allows no statement in a `with begin_nested()` block whose savepoint has ended."""
         return overridden(self._db, _trans_context_manager=None)
 
-    def _set(self) -> None:
-        self._db.begin_nested()
-        if isinstance(self._db, Session):
-            self._db.connection()  # A session sends SAVEPOINT only when it needs the connection.
+    def _adopt(self) -> None:
+        """Tell SQLAlchemy about the savepoint that the guard has just sent."""
+        with overridden(self._connection, _savepoint_impl=lambda name=None: HANDLER_SAVEPOINT):
+            self._db.begin_nested()
+            if isinstance(self._db, Session):
+                self._db.connection()  # A session sets a savepoint only when it needs the connection.
+
+    def _send(self, *statements: Statement) -> None:
+        run_blocking(self._sql.send(*statements))

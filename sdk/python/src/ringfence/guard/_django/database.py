@@ -8,11 +8,13 @@ import psycopg
 from django.db import connections, transaction
 
 from ...errors import ConfigurationError
-from .._database import psycopg_patches
+from .._database import pipeline, psycopg_patches
 from .._database.commits import Commits
 from .._database.confinement import Confinement
-from .._database.database import Database, run_blocking
-from .._database.psycopg_patches import is_idle, text_of
+from .._database.coroutines import run_blocking
+from .._database.database import Database, is_idle
+from .._database.psycopg_patches import text_of
+from .._database.statements import Statement, send_each
 from . import patches as django_patches
 
 
@@ -29,6 +31,8 @@ def connection_of(alias: str) -> Any:
 
 
 class Django(Database):
+    has_handler_savepoint = False
+
     def __init__(self, alias: str) -> None:
         super().__init__(connection_of(alias))
         self._expects_autocommit = not self.in_transaction()
@@ -86,7 +90,18 @@ class Django(Database):
     async def driver_connection(self) -> object:
         return self.native.connection
 
+    async def send(self, *statements: Statement) -> None:
+        self.native.ensure_connection()
+        if not pipeline.is_available(self.native.connection):
+            return await send_each(statements, self._result)
+        self.native.validate_no_broken_transaction()
+        with self.native.wrap_database_errors:
+            await pipeline.send(self.native.connection, statements)
+
+    async def _commits_only_driver(self) -> bool:
+        return not self.native.needs_rollback
+
     async def _row(self, query: str, parameters: Sequence[object]) -> Any:
         with self.native.cursor() as cursor:
             cursor.execute(query, parameters)
-            return cursor.fetchone()
+            return cursor.fetchone() if cursor.description else None

@@ -14,7 +14,7 @@ from django.utils import translation
 
 from ..._common.log import guard_log as log
 from .._common.rejection import Json
-from .._database.database import run_blocking
+from .._database.coroutines import run_blocking
 from .._protection.etags import ARRIVAL_VERSION, TaggedRead, read_of
 from .database import Django
 from .router import route_reads

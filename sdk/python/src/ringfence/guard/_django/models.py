@@ -30,12 +30,6 @@ from .placement import warn_of_other_databases
 from .renames import former_collections
 from .resources import Resources, is_left_out
 
-_TEMPLATE = """
-    SELECT table_name, quote_literal(table_name), template FROM ringfence.protections_of(%(name)s)
-    WHERE template <> %(template)s
-        AND ringfence.template_columns(template) <@ ringfence.columns_of(%(name)s::text::regclass)"""
-_TEMPLATE = "SELECT template FROM ringfence.protections_of(%s)"
-
 _declared: dict[str, Resources] = {}
 # The databases in which `start` has found resources under other names than the declared ones.
 _misnamed: set[str] = set()
@@ -133,14 +127,14 @@ def _protect(using: str, **_: object) -> None:
 
     namings = {each.label: each.naming for each in declarations}
     declared = list(read_tables(query, declarations))
-    tables = [_under_former_name(query, table, namings[table.label]) for table in declared]
+    tables = [_under_former_name(table, namings[table.label]) for table in declared]
     protect_tables(query, connection, tables)
 
     if kept := [table for table in tables if table not in declared]:
         _warn_of_renamed_models(kept, resources)
 
 
-def _under_former_name(query: Query, table: Table, naming: Naming) -> Table:
+def _under_former_name(table: Table, naming: Naming) -> Table:
     """Keep the resources of a renamed model, because rules and leases name them.
 
     An error would stop a deploy whose migration has already renamed the table under the running servers.
@@ -148,8 +142,8 @@ def _under_former_name(query: Query, table: Table, naming: Naming) -> Table:
     if table.installed == table.wanted:
         return table
 
-    for (template,) in query(_TEMPLATE, [table.name]):
-        collection = template.partition("/{")[0]
+    for entry in table.entries:
+        collection = entry["template"].partition("/{")[0]
         if collection != naming.collection and collection in former_collections():
             former = Naming(collection, naming.key).template
             return table._replace(wanted=table.wanted._replace(template=former))

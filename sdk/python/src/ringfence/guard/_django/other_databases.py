@@ -5,7 +5,7 @@ unprotected table of the guard's own database, it may insert, and the owner can 
 """
 
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
@@ -17,12 +17,10 @@ from django.db.models import Model
 from .._common.rejection import Rejection
 from .._database.confinement import replaces_rows, written_tables
 from .._database.marks import Watch, current_watch
-from .._database.protected_names import protected_among, regclass_of
+from .._database.protected_names import protected_among
 from .._database.psycopg_patches import text_of
+from .._protection.tables import HAS_SCHEMA, describe_tables
 from .models import is_excluded
-
-_HAS_EXCLUSIONS = "SELECT FROM pg_catalog.pg_class WHERE oid = to_regclass('ringfence.excluded_tables')"
-_IS_EXCLUDED = "SELECT FROM ringfence.excluded_tables WHERE table_name = ringfence.name_of({})"
 
 
 @contextmanager
@@ -91,10 +89,10 @@ def _is_declared_in(connection: BaseDatabaseWrapper, table: str) -> bool:
     name = connection.ops.quote_name(table)
     with connection.cursor() as cursor:
 
-        def has_row(query: str) -> bool:
-            cursor.execute(query)
-            return cursor.fetchone() is not None
+        def query(statement: str, parameters: Sequence[Any]) -> Any:
+            cursor.execute(statement, parameters)
+            return cursor.fetchall()
 
-        return has_row(protected_among([name])) or (
-            has_row(_HAS_EXCLUSIONS) and has_row(_IS_EXCLUDED.format(regclass_of(name)))
-        )
+        if query(protected_among([name]), []):
+            return True
+        return bool(query(HAS_SCHEMA, [])[0][0] and describe_tables(query, [name])[0]["is_excluded"])

@@ -16,11 +16,10 @@ from django.http import HttpRequest
 
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
-from .._database.commit_check import CHECK_COMMIT
 from .._database.commit_counts import counting, current_count
 from .._database.commits import Commits
 from .._database.confinement import Confinement, controls_transaction, written_tables
-from .._database.database import run_blocking
+from .._database.coroutines import run_blocking
 from .._database.psycopg_patches import Unchecked, text_of
 
 if TYPE_CHECKING:
@@ -84,13 +83,17 @@ class Savepoints:
             return False
         return len(self._connection.savepoint_ids) == self._outer_blocks + blocks
 
+    @property
+    def checkpoint(self) -> str:
+        return "; ".join(self._commits.checkpoint())
+
     def commit_block(self) -> None:
         """A failed commit leaves the connection usable, so that the handler can release its locks."""
         self._confinement.raise_failure()
         if self._commits.has_own_blocks:
             driver = self._connection.connection
             with self._connection.wrap_database_errors, driver.transaction():
-                driver.execute(CHECK_COMMIT, prepare=False)
+                driver.execute(self.checkpoint, prepare=False)
 
     def prepare_commit(self) -> bool:
         """Return whether an explicit commit is real. If so, `commit_prepared` must follow."""
@@ -100,7 +103,7 @@ class Savepoints:
     def commit_prepared(self) -> None:
         connection = self._connection
         with connection.wrap_database_errors:
-            run_blocking(self._commits.commit(self._sql))
+            run_blocking(self._commits.commit_prepared(self._sql))
 
         # A hook that ran now would be part of the guarded write, so it waits for the end, whatever that is.
         self._commits.hooks = [hook for _, hook, *_ in connection.run_on_commit]
@@ -195,6 +198,7 @@ class _Autocommit:
         self._outer_blocks = len(connection.savepoint_ids)
         self._plain_set_autocommit = connection.set_autocommit
         self._is_manual = False
+        self._checkpoint: str = getattr(connection, _SAVEPOINTS).checkpoint
         self._constraints: str | None = self._run(_DEFERRED_CONSTRAINTS).fetchall()[0][0]
 
     def is_at_depth(self, blocks: int) -> bool:
@@ -215,7 +219,7 @@ class _Autocommit:
     def commit_block(self) -> None:
         self._confinement.raise_failure()
         self.set_constraints("IMMEDIATE")
-        self._run(CHECK_COMMIT)
+        self._run(self._checkpoint)
 
     def set_autocommit(self, autocommit: bool, **_: object) -> None:
         # This comes first, so that a rollback to the handler's savepoint does not undo it.
@@ -233,15 +237,16 @@ class _Autocommit:
         try:
             result = plain(query, *arguments)
             # A read never raises the rejection, because it may have taken a lock that the view must release.
-            if written_tables(text):
+            if is_write := bool(written_tables(text)):
                 self._confinement.raise_failure()
-                self._run(CHECK_COMMIT)
+                self._run(f"{self._checkpoint}; RELEASE {_STATEMENT}")
         except Exception as error:
             if not self._connection.connection.closed:
                 log.debug("undoing only the statement that raised %s, as in autocommit", type(error).__name__)
                 self._run(f"ROLLBACK TO {_STATEMENT}; RELEASE {_STATEMENT}")
             raise
-        self._run(f"RELEASE {_STATEMENT}")
+        if not is_write:
+            self._run(f"RELEASE {_STATEMENT}")
         return result
 
     def _run(self, statement: str) -> psycopg.Cursor[Any]:

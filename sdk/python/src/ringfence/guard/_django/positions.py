@@ -12,7 +12,7 @@ from .._common.messages import POSITION_HEADER, version_headers
 from .._common.rejection import Json
 from .._protection.caching import limit_caching
 from .._protection.etags import read_of
-from .._protection.positions import ARRIVAL, READ_POSITION, Arrival, DirectRead, arrive, unavailable
+from .._protection.positions import ARRIVAL, Arrival, DirectRead, arrive, begin_read, unavailable
 from .._route.route import WRITE_METHODS
 from .._route.sharing import wants_position
 from .etags import read_value, resolve_on_arrival
@@ -36,7 +36,7 @@ def databases_with_positions(resolver: URLResolver) -> set[str]:
 
 def _read_position(alias: str) -> str:
     try:
-        return str(read_value(alias, READ_POSITION))
+        return str(begin_read(functools.partial(read_value, alias))["read_position"])
     except Exception as error:
         raise unavailable(error) from error
 
@@ -62,7 +62,7 @@ def _take_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
             match = None
         endpoint = declared_by(match.func, method) if match else None
         direct = _direct_read(match, request.get("QUERY_STRING") or request.get("query_string", ""))
-        readers = (functools.partial(_read_position, alias) for alias in aliases)
+        readers = {alias: functools.partial(_read_position, alias) for alias in aliases}
         request[_PENDING] = arrive(readers, method, names, endpoint.route if endpoint else None, direct)
     except Exception as error:
         # Django does not turn an error in this signal into a response.

@@ -14,7 +14,7 @@ from fastapi.utils import is_body_allowed_for_status_code
 
 from .._asgi import app as asgi
 from .._common.messages import RECEIVED_AT, Response
-from .._database.database import run_blocking
+from .._database.coroutines import run_blocking
 from .._route.headers import watch
 from .._route.sharing import READ_METHODS
 from .routing import route_of

@@ -12,7 +12,7 @@ from fastapi.concurrency import run_in_threadpool
 from .._asgi import app as asgi
 from .._common.messages import Request, Response, problem_response
 from .._common.rejection import Json, Rejection
-from .._database.database import resolved, run_blocking
+from .._database.coroutines import resolved, run_blocking
 from .._database.drivers import discarding_later_work, is_scoped_session
 from .._protection.positions import require_arrival
 from .._route.headers import stop_watching

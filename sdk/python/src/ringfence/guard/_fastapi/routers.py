@@ -164,7 +164,7 @@ class Routers:
         guard = self._guard
         return TaggedRead(
             resource,
-            lambda query, name: guard._readers.rows(query, name)[0][0],
+            guard._read,
             guard,
             is_direct=True,
             is_declared=False,

@@ -17,15 +17,13 @@ from .._common.dual_function import copy_of
 from .._common.messages import version_headers
 from .._database.marks import request_mark
 from .._route.sharing import wants_position
-from .positions import DIRECT_READ, DirectRead
-from .read_tables import RESOURCE_TABLES
+from .positions import DirectRead, Query, version_of
 
 if TYPE_CHECKING:
     from .._guard import Guard
 
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
-VERSION = "SELECT ringfence.version(%s)"
 # The key in an ASGI scope or WSGI environment for the version that was read on arrival.
 ARRIVAL_VERSION = "ringfence.arrival_version"
 _READ = "x_ringfence_read"
@@ -35,8 +33,7 @@ _READ = "x_ringfence_read"
 class TaggedRead:
     resource: str | None
     """A template, or `None` if each response names its resource."""
-    query: Callable[[str, str | None], Any]
-    """Runs a statement for a resource, and returns its value."""
+    query: Query
     source: Any
     """The guard, or in Django the database's alias."""
     is_direct: bool | None
@@ -68,9 +65,6 @@ class TaggedRead:
     def _family(self) -> tuple[object, str | None]:
         return self.source, self.resource and re.sub(r"\{[^}]*\}", "{}", self.resource)
 
-    def read_version(self, resource: str) -> int | None:
-        return cast(int | None, self.query(VERSION, resource))
-
     def attach(self, view: object) -> None:
         vars(view)[_READ] = self
         TaggedRead.is_used |= self.has_etag
@@ -83,9 +77,7 @@ class TaggedRead:
             return None
         try:
             resource = None if self.resource is None else resource_id(self.resource.format_map(params))
-            read_header = functools.partial(self.query, DIRECT_READ)
-            read_tables = functools.partial(self.query, RESOURCE_TABLES)
-            return DirectRead(resource, self.read_version, read_header, self.resource, read_tables)
+            return DirectRead(resource, self.query, self.source, self.resource)
         except (LookupError, ValueError) as error:
             log.warning("failed to fill in %s, so its read is not direct: %r", self.resource, error)
             return None
@@ -96,7 +88,7 @@ class TaggedRead:
             return {}
         try:
             resource = resource_id(self.resource.format_map(params))
-            version = self.read_version(resource)
+            version = version_of(self.query, resource)
         except Exception as error:
             log.warning("failed to read the version of %s, so its read has no ETag: %r", self.resource, error)
             return {}
@@ -123,7 +115,7 @@ def etag(guard: "Guard", resource: str | None, *, direct: bool | None = None) ->
     """
     guard._services.uses_positions |= bool(direct)
 
-    read = TaggedRead(resource, lambda query, name: guard._readers.rows(query, name)[0][0], guard, direct)
+    read = TaggedRead(resource, guard._read, guard, direct)
 
     def decorate(handler: Handler) -> Handler:
         # Views of other resources may inherit the same method, so only a copy is marked.

@@ -7,22 +7,21 @@ already loaded, which the response does not show.
 import functools
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Protocol
+from dataclasses import dataclass, replace
+from typing import Any, Protocol
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from ...names import is_resource_id
 from .._common.messages import POSITION_HEADER, RESOURCE_HEADER
-from .._common.rejection import Rejection
+from .._common.rejection import Json, Rejection
 from .._database.marks import request_mark
 from .._route.route import Route
 from .._route.sharing import READ_METHODS, has_guard_header
 from .._write.lookup import LOOKUP_HEADER, OUTCOME_HEADER
 from .read_tables import Family, has_read_all
 
-READ_POSITION = "SELECT ringfence.read_position()"
-DIRECT_READ = "SELECT ringfence.direct_read(%s)"
+_BEGIN_READ = "SELECT to_json(result)::text FROM ringfence.begin_read(%s, %s, %s) AS result"
 # The key in an ASGI scope or WSGI environment for the request's `Arrival`.
 ARRIVAL = "ringfence.arrival"
 ABSENT = (404, 410)
@@ -30,6 +29,21 @@ SLUG_REMEDY = (
     "if the URL has a slug instead of the key, declare the read with `None` as its resource, "
     "and name the resource in the response's `Ringfence-Resource` header"
 )
+
+
+Query = Callable[..., Any]
+"""Runs a statement with its parameters, and returns its value."""
+
+
+def begin_read(
+    query: Query, resource: str | None = None, is_direct: bool = False, needs_position: bool = True
+) -> Json:
+    return dict(json.loads(query(_BEGIN_READ, resource, is_direct, needs_position)))
+
+
+def version_of(query: Query, resource: str) -> int | None:
+    version: int | None = begin_read(query, resource, needs_position=False)["version"]
+    return version
 
 
 class HeaderNames(Protocol):
@@ -46,11 +60,7 @@ class VersionedRead:
 
     resource: str
     header: str
-
-    @property
-    def version(self) -> int | None:
-        item = self.header.partition(";")[2]
-        return int(item.partition("=")[0]) if item else None
+    version: int | None
 
 
 @dataclass(frozen=True)
@@ -59,27 +69,28 @@ class DirectRead:
 
     resource: str | None
     """`None` if the response names it."""
-    read_version: Callable[[str], int | None]
-    read_header: Callable[[str], str] | None = None
+    query: Query
+    source: object = None
+    """The guard, or in Django the database's alias."""
     template: str | None = None
-    read_tables: Callable[[str | None], str] | None = None
 
-    def families(self) -> list[Family]:
-        """Describe the tables of the resource, or of every resource if the response names it. Blocks."""
+    def begin(self) -> "Arrival":
+        """Take the position, the version and the resource's tables, before any row is loaded. Blocks."""
+        if self.resource:
+            try:
+                found = begin_read(self.query, self.resource, is_direct=True)
+                versioned = VersionedRead(self.resource, found["direct_header"], found["version"])
+                return Arrival(found["read_position"], versioned=versioned, families=found["families"])
+            except Exception as error:
+                # Without the version, the position alone decides.
+                log.warning("failed to take the version of %s for its direct read: %r", self.resource, error)
         try:
-            return list(json.loads(self.read_tables(self.resource))) if self.read_tables else []
+            found = begin_read(self.query, is_direct=True)
+        except ConfigurationError:
+            raise
         except Exception as error:
             raise unavailable(error) from error
-
-    def begin(self) -> VersionedRead | None:
-        """Take the version, before any row is loaded. Without it, the position alone decides. Blocks."""
-        if not (self.resource and self.read_header):
-            return None
-        try:
-            return VersionedRead(self.resource, self.read_header(self.resource))
-        except Exception as error:
-            log.warning("failed to take the version of %s for its direct read: %r", self.resource, error)
-            return None
+        return Arrival(found["read_position"], families=found["families"])
 
     def shown(self, status: int, sent: Headers) -> str | None:
         """Return the resource that a response has shown, or shown to be absent. Blocks for `ABSENT`."""
@@ -91,7 +102,7 @@ class DirectRead:
     def _is_absent(self, resource: str) -> bool:
         # A wrong parent in the URL, a permission filter or a soft delete gives 404 for a row that exists.
         try:
-            return self.read_version(resource) is None
+            return version_of(self.query, resource) is None
         except Exception as error:
             log.warning(
                 "failed to find out whether %s exists, so its read is not direct: %r", resource, error
@@ -144,25 +155,33 @@ class Arrival:
         return {}
 
 
+def needs_position(method: str, headers: HeaderNames, route: Route | None) -> bool:
+    """Whether a request is neither a lookup nor a write to the guarded `route`."""
+    is_lookup = method == "GET" and LOOKUP_HEADER in headers
+    is_guarded_write = route is not None and not (route.protected and method in READ_METHODS)
+    return not (is_lookup or is_guarded_write)
+
+
 def arrive(
-    readers: Iterable[Callable[[], str]],
+    readers: Mapping[Any, Callable[[], str]],
     method: str,
     headers: HeaderNames,
     route: Route | None,
     direct: DirectRead | None = None,
 ) -> Arrival:
-    """Take a position, unless the request is a lookup, or a write to the guarded `route`. Blocks."""
-    is_lookup = method == "GET" and LOOKUP_HEADER in headers
-    is_guarded_write = route is not None and not (route.protected and method in READ_METHODS)
-    if is_lookup or is_guarded_write:
+    """Take a position from the reader of each guard or database, if the request needs one. Blocks."""
+    if not needs_position(method, headers, route):
         return Arrival()
 
     direct = direct if method == "GET" else None
     try:
-        positions = [read() for read in readers]
-        families = direct.families() if direct else ()
+        positions = [read() for source, read in readers.items() if not (direct and source == direct.source)]
+        arrival = direct.begin() if direct else Arrival()
     except Rejection as rejection:
         return Arrival(rejection=rejection)
+
+    if direct and arrival.position and direct.source in readers:
+        positions.append(arrival.position)
 
     # A client keeps one position for a service, which would conflict with every row of the other database.
     if len({position.partition(".")[0] for position in positions}) > 1:
@@ -170,7 +189,7 @@ def arrive(
             "the routes that use read positions are in several databases; in all but one, "
             "pass `positions=False` to each protected route, and remove `direct`"
         )
-    return Arrival(min(positions), versioned=direct.begin() if direct else None, families=families)
+    return replace(arrival, position=min(positions))
 
 
 def unavailable(error: Exception) -> Rejection:

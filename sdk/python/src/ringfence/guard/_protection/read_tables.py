@@ -10,8 +10,6 @@ from typing import TypedDict
 
 from ..._common.log import guard_log as log
 
-RESOURCE_TABLES = "SELECT ringfence.resource_tables(%s)::text"
-
 
 class Family(TypedDict):
     """The resources of several tables."""

@@ -12,7 +12,7 @@ from .._route.further import published_covers
 from .screening import one_per_guard
 from .startup import Endpoint, Identify
 
-_TEMPLATES = "SELECT DISTINCT family FROM ringfence.protected_tables WHERE number > 0"
+_TEMPLATES = "SELECT unnest(families) FROM ringfence.describe_database(with_families => true)"
 
 
 class ReadRoute(NamedTuple):

@@ -19,14 +19,14 @@ from .._common.credentials import is_credential_header
 from .._common.messages import Request, Response, is_form, problem_response
 from .._common.rejection import Json, Rejection, from_verdict
 from .._database.commit_counts import CommitCount, counting, current_count
-from .._database.database import resolved
+from .._database.coroutines import resolved
 from .._database.drivers import outage_response, raised_rejection
 from .._guard import Guard
 from .._route.command import Command, business_key_of, resource_of
 from .._route.route import Route, placeholders
-from .._write.execution import storable, with_outcome
+from .._write.execution import with_outcome
 from .._write.repeated_commits import undecided_name
-from .._write.replays import stored_response
+from .._write.replays import storable, stored_response
 from .startup import Endpoint
 
 T = TypeVar("T")
@@ -42,6 +42,7 @@ _CLAIMED: ContextVar[tuple[str, str] | None] = ContextVar("ringfence_personal_ef
 
 def counting_commits(endpoint: Endpoint, method: str) -> AbstractContextManager[None]:
     """Record the route if the block commits twice. A route that another one calls counts as that one."""
+    endpoint.guard._services.activity.note_request()
     name = undecided_name(endpoint.route, method, endpoint.name)
     if not name or current_count():
         return nullcontext()
@@ -152,7 +153,7 @@ def _claim(guard: Guard, effect: Json) -> Json | Response:
 
 def _end(guard: Guard, claim: Json, status: int | None, response: Response | None = None) -> None:
     """Store the outcome, which is unknown without a status. Blocks."""
-    _, headers, body = storable({}, response)
+    _, headers, body = storable(response).values()
     try:
         guard._services.transact(lambda db: db.value(_END, claim, status, headers, body))
     except Exception as error:

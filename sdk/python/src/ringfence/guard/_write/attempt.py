@@ -1,7 +1,6 @@
 """A verified request, ready for the SQL functions."""
 
 import hmac
-import json
 import secrets
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
@@ -13,6 +12,7 @@ from .._cluster.keys import APPROVAL, GRANT, Keys
 from .._common import headers as _headers
 from .._common.messages import POSITION_HEADER, Request
 from .._common.rejection import Json, MissingVersion, Rejection
+from .._common.spellings import fold
 from .._database.database import Database
 from .._route.command import (
     Command,
@@ -27,14 +27,6 @@ from .._route.headers import forbidding_reads
 from .._route.route import Route, placeholders, position_check
 from .replays import route_digest, route_name
 from .upgrade import EarlierForms, was_credential_name
-
-_RECORD = """
-    SELECT coalesce((SELECT jsonb_build_array(fingerprint, headers) FROM ringfence.operations
-        WHERE tenant = of_tenant AND principal = of_principal AND key = of_key AND cluster = ANY (
-            own || ARRAY(SELECT other FROM ringfence.other_clusters(own, of_tenant) WHERE is_adopted))
-        ORDER BY cluster <> own, cluster LIMIT 1), '[null, null]')::text
-    FROM CAST(%s AS text) AS own, CAST(%s AS text) AS of_tenant, CAST(%s AS text) AS of_principal,
-        CAST(%s AS text) AS of_key"""
 
 
 class Attempt:
@@ -147,7 +139,10 @@ class Attempt:
     async def conceal_secrets(self, db: Database) -> None:
         """Give a command with secrets its final form and fingerprint."""
         if self._lacks_key:
-            self._command_key = bytes.fromhex(await db.value("SELECT ringfence.command_key()"))
+            key = await db.call(
+                "describe_database", select="to_json(command_key)::text", with_command_key=True
+            )
+            self._command_key = bytes.fromhex(key)
             self._identify()
 
     def forbidding_header_reads(self) -> AbstractContextManager[None]:
@@ -208,9 +203,16 @@ class Attempt:
     async def match_record(self, db: Database) -> bool:
         """Accept the fingerprint in the key's record, if it is that of another form of this command."""
         grant = self.grant
-        stored, headers = json.loads(
-            await db.value(_RECORD, grant["iss"], grant["tenant"], grant["principal"], self.key)
+        records = await db.call(
+            "find_operations",
+            cluster=grant["iss"],
+            tenant=grant["tenant"],
+            principal=grant["principal"],
+            key=self.key,
         )
+        if not records:
+            return False
+        stored, headers = records[0]["fingerprint"], records[0]["headers"]
         if stored == self.fingerprint or stored in self.other_fingerprints:
             return False
 
@@ -224,9 +226,6 @@ class Attempt:
             self.fingerprint = stored
         return True
 
-    def fingerprints(self) -> Json:
-        return {"fingerprint": self.fingerprint, "other_fingerprints": self.other_fingerprints}
-
     def claim_members(self) -> Json:
         """Return the members that a client copies from a preview or a rejection to request an approval."""
         if not (position_check(self.route) and self.positions):
@@ -235,46 +234,42 @@ class Attempt:
         mark = ",disregards=independent" if self.disregards_independent else ""
         return self.further.members() | {"read_positions": self.positions + mark}
 
-    def document(self, uses_positions: bool = False) -> Json:
-        """Return the `attempt` argument of the SQL functions."""
-        document = {
-            "grant": self.grant,
-            "approval": self.approval,
+    def arguments(self, uses_positions: bool) -> Json:
+        """Return the arguments of `begin_write` that describe the request. `None` stands for a default."""
+        route, check = self.route, position_check(self.route)
+        expected = self.expected and tuple(map(str, self.expected.versions))
+        if route.protected and self.expected and self.expected.etag and not expected:
+            expected = (
+                "0",
+            )  # No version matches a weak ETag, but an empty list would match a missing resource.
+        further = self.further.members() if self.further.actions or self.further.covers else {}
+        return {
+            "claims": self.grant,
             "key": self.key,
             "fingerprint": self.fingerprint,
-            "route": self.route_digest,
-            "is_paired": bool(self.route.command),
-            "has_reads": bool(self.request.declared.read_headers),
             "resource": self.resource,
-            "action": self.route.action,
-            "business_key": self.business_key,
-            "expected_versions": self.expected and [str(version) for version in self.expected.versions],
-            "preview": self.preview,
-            "alone": self.route.alone,
+            "action": route.action,
+            "spelling": fold(self.resource),
+            "account": self.request.account,
+            "route": self.route_digest,
+            "is_protected": route.protected or None,
             "check_statements": True,
+            # Every route records its writer, or the caller's next write would conflict with this one. Without
+            # an adapter, only the header may show that the service has another route with positions.
+            "positions": self.positions if uses_positions or route.positions or self.positions else None,
+            "check_positions": "rows" if check is True else check or None,
+            "expected_versions": expected,
+            "approval": self.approval,
+            "business_key": self.business_key,
+            "other_fingerprints": self.other_fingerprints or None,
+            **{name: tuple(values) for name, values in further.items()},
+            "disregards_independent": self.disregards_independent or None,
+            "atomic": route.atomic or None,
+            "summary": route.summary or None,
+            "denied": self.request.headers.get("ringfence-denied") if route.summary else None,
+            "preview": self.preview or None,
+            "alone": route.alone or None,
         }
-        if self.further.actions or self.further.covers:
-            document |= self.further.members()
-        if self.request.account is not None:
-            document["account"] = self.request.account
-        # Every route records its writer, or the caller's next write would conflict with this one. Without an
-        # adapter, only the header may show that the service has another route with positions.
-        if uses_positions or self.route.positions or self.positions:
-            document["positions"] = self.positions
-        if check := position_check(self.route):
-            document["check_positions"] = check
-        if self.disregards_independent:
-            document["disregards_independent"] = True
-        if self.route.atomic:
-            document["atomic"] = True
-        if self.route.summary:
-            document |= {"summary": True, "denied": self.request.headers.get("ringfence-denied")}
-        if self.route.protected:
-            document |= {"compare": True, "check_tables": True}
-            if self.expected and self.expected.etag and not self.expected.versions:
-                # No version matches a weak ETag, but an empty list would match a missing resource.
-                document["expected_versions"] = ["0"]
-        return document
 
 
 def _has_rules(grant: Json) -> bool:

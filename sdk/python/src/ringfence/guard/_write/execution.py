@@ -12,17 +12,17 @@ import psycopg
 from ..._common.log import guard_log as log
 from ..._common.time import seconds
 from ...errors import ConfigurationError
-from .._cluster.receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
+from .._cluster.activity import Activity
+from .._cluster.receipts import MAX_CHANGED_FIELDS, TOPIC, receipt_of_attempt
 from .._cluster.revocations import Revocations
 from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, Response, split_status, version_headers
 from .._common.rejection import ConflictWithoutWrite, Json, Rejection, from_verdict, is_about_positions
-from .._common.spellings import fold
 from .._database.caught_errors import current_write, owning_rejections, raising_caught_errors
-from .._database.commit_check import NOTE_ROLE
-from .._database.commits import Commits, Mode, Values
+from .._database.commits import Commits, Mode, Statements
 from .._database.confinement import transaction_ended
 from .._database.connection import Source, transact
-from .._database.database import Database, entered, resolved, run_blocking
+from .._database.coroutines import entered, resolved, run_blocking
+from .._database.database import Database, is_idle
 from .._database.driver_marks import patch_drivers
 from .._database.drivers import (
     SUPPORTED,
@@ -33,37 +33,23 @@ from .._database.drivers import (
 )
 from .._database.marks import Watch, request_mark, unwatched, watching
 from .._database.setup import DatabaseCheck
+from .._database.statements import NULL, Statement, call
+from .._route.route import position_check
 from . import protected_tables as protection
 from .attempt import Attempt
 from .inner_routes import OpenWrite, accepting_inner_routes
-from .recent import RecentWrites, record_deletion
-from .repeated_commits import NOTE_COMMITS, REJECTED_CHANGES, undecided_name
-from .replays import is_confidential, stored_headers, stored_response
+from .recent import RecentWrites
+from .repeated_commits import REJECTED_CHANGES, undecided_name
+from .replays import storable, stored_response
 from .rollback_hook import RollbackHook
 from .warnings import RouteWarnings
 from .write import Write
 
 T = TypeVar("T")
 
-_ENTER = f"SELECT ringfence.enter(CAST(%s AS jsonb), CAST(%s AS text), CAST(%s AS bigint))::text, {NOTE_ROLE}"
-_COMPLETE = """
-    SELECT ringfence.complete(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
-        CAST(%s AS text), CAST(%s AS bigint), CAST(%s AS jsonb))"""
-_FINISH = """
-    SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
-        CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
-_FAIL_COMMITTED = """
-    SELECT ringfence.fail_committed(
-        CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea))"""
-_RECORD_UNKNOWN = "SELECT ringfence.record_unknown(CAST(%s AS jsonb))"
-_CHANGED_SINCE = "SELECT ringfence.changed_since(%s, %s, %s, CAST(%s AS bigint))::text"
-_NOTE_FAILED_APPROVAL = "SELECT ringfence.note_failed_approval(CAST(%s AS jsonb), CAST(%s AS jsonb))"
-_IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', %s, true)"
-OBSERVE = "SELECT ringfence.observe(ringfence.expand_grant(CAST(%s AS jsonb)))"
-
-_MAX_STORED_BODY_BYTES = 64 * 1024
+_ADMISSION = "verdict::text, handle, current_setting('role')"
 _DRY_RUN_MEMBERS = ("covers", "further_actions", "summary")
-_UNKNOWN_RECEIPT = {"to_state": "unknown", "status": 409, "error": "outcome_unknown"}
+UNKNOWN_RECEIPT = {"to_state": "unknown", "status": 409, "error": "outcome_unknown"}
 
 
 @dataclass
@@ -72,12 +58,13 @@ class Services:
 
     source: Source
     settings: Json
-    receipts: Receipts | None
+    has_receipts: bool
     recent: RecentWrites
     database_check: DatabaseCheck
     on_rollback: Callable[[Any], object] | None = None
     warnings: RouteWarnings = field(default_factory=RouteWarnings)
     revocations: Revocations = field(default_factory=Revocations)
+    activity: Activity = field(default_factory=Activity)
     uses_positions: bool = False
     test_database: Callable[[], Database | None] | None = None
     """Returns the connection of a test that runs in one transaction, whose locks would block any other."""
@@ -109,30 +96,6 @@ class ErrorResponse(Exception):
         self.status_code = response.status
 
 
-async def finish(
-    db: Database,
-    document: Json,
-    state: str,
-    response: Response | None,
-    reference: str | None = None,
-    version: int | None = None,
-    fields: list[str] | None = None,
-) -> bool:
-    """Store an outcome. Return false if the record is gone, has ended or belongs to a later claim."""
-    # Even an empty list of fields puts the record into the index that `RecentWrites` reads.
-    ending = (state, reference, document.get("begun"), version, fields or [])
-    return bool(await db.value(_FINISH, document, *storable(document, response), *ending))
-
-
-def storable(document: Json, response: Response | None) -> tuple[object, ...]:
-    if not response or len(response.body) > _MAX_STORED_BODY_BYTES or is_confidential(response):
-        return None, None, None
-    headers = stored_headers(
-        response, document.get("route"), document.get("is_paired", False), document.get("has_reads", False)
-    )
-    return response.status, headers, response.body
-
-
 class Execution:
     def __init__(
         self,
@@ -147,14 +110,14 @@ class Execution:
         self._attempt = attempt
         self._handler = handler
         self._commits = commit
-        self._document = attempt.document(services.uses_positions) | services.settings
-        if route := undecided_name(attempt.route, attempt.request.method, attempt.request.declared.handler):
-            self._document["undecided_route"] = route
+        undecided = undecided_name(attempt.route, attempt.request.method, attempt.request.declared.handler)
+        self._arguments: Json = {"undecided_route": undecided, **services.settings}
+        """The arguments of `begin_write`, besides those of the attempt."""
         self._write = Write(attempt, db.native)
         self._verdict: Json | None = None
         self._finished = False
         self._has_used_transaction = False
-        self._written: Json = {}
+        self._last: Statement | None = None
         self._replay_fields: Json = {}
         self._rollback_hook = RollbackHook(services.on_rollback, attempt.request)
         self._outer: Execution | None = current_write()
@@ -162,15 +125,25 @@ class Execution:
             self._write._confinement,
             self._commit_mode(),
             has_own_blocks=attempt.route.protected or bool(attempt.route.atomic),
-            attempt=self._document,
+            checks_positions=bool(position_check(attempt.route)) and not attempt.route.effect,
+            has_own_checks=not attempt.route.protected or attempt.preview or bool(attempt.route.effect),
             before=self._before_checks,
             after=self._before_commit,
             is_own_call=lambda: current_write() in (self, None),
             idle_timeout=_idle_timeout_of(attempt),
         )
 
+    @property
+    def _handle(self) -> str:
+        assert self._own_commits.handle
+        return self._own_commits.handle
+
+    def _enclosing(self) -> "Execution | None":
+        """Return the write in whose transaction this one runs."""
+        return self._outer if self._outer and self._outer._db.native is self._db.native else None
+
     def _commit_mode(self) -> Mode:
-        outer = self._outer if self._outer and self._outer._db.native is self._db.native else None
+        outer = self._enclosing()
         if self._attempt.route.atomic or self._db.in_test_case():
             return "savepoint"
         if outer:
@@ -185,6 +158,7 @@ class Execution:
         except ErrorResponse as error:
             return error.response
         finally:
+            self._services.activity.note_receipt(is_committed=self._commits)
             await self._rollback_hook.call_if_due(self._finished, self._on_own_connection)
 
     async def _run(self) -> Response:
@@ -213,19 +187,27 @@ class Execution:
         return response
 
     async def _execute(self) -> Response:
-        async with self._transaction():
+        async with self._transaction(is_write=True):
             replay = await self._admit(self._db)
             if replay and self._db.has_earlier_work:
                 raise _Replayed(replay)
-            return replay or await self._apply()
+            response = replay or await self._apply()
+        return replay or self._completed(response)
 
     @asynccontextmanager
-    async def _transaction(self) -> AsyncIterator[None]:
+    async def _transaction(self, is_write: bool = False) -> AsyncIterator[None]:
+        db = self._db
+        # A failure discards the earlier work too, so the handler's own savepoint is enough.
+        is_outermost = not db.in_transaction() or (db.has_earlier_work and self._own_commits.has_own_blocks)
         async with self._raising_rejections():
-            async with entered(self._db.atomic()):
+            if is_write and is_outermost and self._commits and not self._outer:
+                async with db.outermost():
+                    yield
+                return
+            async with entered(db.atomic()):
                 yield
             if self._commits:
-                await self._db.commit()
+                await db.commit()
 
     @asynccontextmanager
     async def _raising_rejections(self) -> AsyncIterator[None]:
@@ -234,6 +216,8 @@ class Execution:
         except Exception as error:
             self._db.has_write = False
             self._set_mark(has_ended=False)
+            if self._last and self._last.has_failed:
+                self._finished = False
             if not (rejection := raised_rejection(error)):
                 raise
             # Even if the commit has raised it, nothing was applied.
@@ -253,7 +237,7 @@ class Execution:
     async def _commit_failover(self) -> None:
         """Until the failover's time is committed, no grant counts as renewed after it."""
         if self._verdict and self._verdict.get("failover"):
-            await self._on_own_connection(lambda db: db.value("SELECT ringfence.notice_failover()"))
+            await self._on_own_connection(self._fail)
 
     def _note_commit(self) -> None:
         def note() -> None:
@@ -274,8 +258,9 @@ class Execution:
                     raise _PreviewEnded
         except Rejection as rejection:
             await self._commit_failover()
-            async with entered(self._db.atomic()):
-                await self._add_details(self._db, rejection)
+            if (seen := self._add_details(rejection)) is not None:
+                async with entered(self._db.atomic()):
+                    _add_changed_fields(rejection, await self._fail(self._db, seen_version=seen))
             refused = rejection.problem
         version = self._write.previous_version
         body: Json = {
@@ -299,8 +284,13 @@ class Execution:
         expected = None if route.effect or route.protected else self._attempt.expected
         version = min(expected.versions, default=0) if expected else None
         await self._attempt.conceal_secrets(db)
-        self._document |= self._attempt.fingerprints()
-        verdict = json.loads(await db.value(_ENTER, self._document, fold(self._attempt.resource), version))
+        if outer := self._enclosing():
+            outer._write._confinement.check("", is_idle=False)
+        arguments = self._attempt.arguments(self._services.uses_positions) | self._arguments
+        begin = call("begin_write", select=_ADMISSION, **arguments, own_version=version)
+        await db.send(begin, *(() if route.effect else self._opening()))
+        verdict = begin.json
+        _, self._own_commits.handle, self._own_commits.role = begin.row
         is_other_command = verdict.get("error") == "fingerprint_conflict" and not verdict.get("other_account")
         if is_other_command and await self._attempt.match_record(db):
             return await self._admit(db)
@@ -310,8 +300,6 @@ class Execution:
             verdict["verdict"] == "permitted" or verdict.get("error", "").startswith("approval_")
         ):
             raise self._attempt.failure
-        if route.summary:
-            protection.require_summaries(verdict)
         if route.protected:
             self._adopt_comparison(verdict)
         if verdict["verdict"] == "permitted":
@@ -329,15 +317,19 @@ class Execution:
         await self._add_receipt(db, "replayed", **self._replay_fields)
         return with_outcome(response, verdict["outcome"])
 
+    def _opening(self) -> list[Statement]:
+        commits = self._own_commits
+        return commits.opening(commits.has_own_blocks and self._db.has_handler_savepoint)
+
     async def _record_replay(self, db: Database) -> None:
-        await db.value(OBSERVE, self._attempt.grant)
-        await self._add_receipt(db, "replayed", **self._replay_fields)
+        await self._fail(
+            db, claims=self._attempt.grant, receipt=self._receipt("replayed", **self._replay_fields)
+        )
 
     async def _record_unknown(self, db: Database) -> None:
         """The handler may have made the conflicting change itself, and a retry would make it again."""
-        await db.value(OBSERVE, self._attempt.grant)
-        await db.value(_RECORD_UNKNOWN, self._document)
-        await self._add_receipt(db, "accepted", **_UNKNOWN_RECEIPT)
+        receipt = self._receipt("accepted", **UNKNOWN_RECEIPT)
+        await self._fail(db, "unexplained", claims=self._attempt.grant, receipt=receipt)
 
     def _rejection_for(self, verdict: Json) -> Rejection:
         rejection = from_verdict(verdict)
@@ -381,9 +373,8 @@ class Execution:
 
     async def _handle_and_store(self) -> Response:
         assert self._verdict
-        attempt, write, response = self._attempt, self._write, await self._handle()
-        if write._confinement.ended:
-            raise transaction_ended()
+        attempt, write, response = self._attempt, self._write, await self._run_handler()
+        write._confinement.require_open(is_idle(await self._db.driver_connection()))
         if attempt.route.protected:
             # The database replaces this name by that of a created resource, which a replay cannot derive.
             response.headers.setdefault(RESOURCE_HEADER, attempt.resource)
@@ -392,26 +383,63 @@ class Execution:
         if position := self._verdict.get("position"):
             response.headers[POSITION_HEADER] = position
 
-        await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
-        self._name_resource(response)
-        self._omit_collection(response)
-
-        is_deletion = attempt.request.method == "DELETE" and attempt.expected and write.version is None
-        if is_deletion and not attempt.route.protected:
-            await record_deletion(self._db, attempt)
+        self._last = last = await self._last_statement(response)
+        # After a missed unlock, a rejection must close the connection while the write still has it.
+        if write._confinement.has_missed_unlock or not await self._db.send_with_commit(last):
+            await self._db.send(last)
         if self._verdict.get("tracked") and self._db.in_test_case():
-            await self._db.value(protection.LEAVE)
+            await self._db.send(call("leave_write"))
         if self._commits and not attempt.preview:
             await self._rollback_hook.note_transaction(self._db)
 
         self._finished = self._db.has_write = True
         self._set_mark(has_ended=True)
+        return response
+
+    async def _last_statement(self, response: Response, **receipt: Any) -> Statement:
+        """Return the call that checks the write, and stores its record and its receipt."""
+        attempt, write = self._attempt, self._write
+        fields = write.changed_fields[:MAX_CHANGED_FIELDS]
+        # The handler may have returned the response of a nested write.
+        response.headers.pop(protection.CHANGED_HEADER, None)
+        if attempt.route.protected:
+            response.headers.setdefault("cache-control", "no-transform")
+        is_deletion = attempt.request.method == "DELETE" and attempt.expected and write.version is None
+        own: Json = {"version": write.version, "fields": fields, "is_deletion": bool(is_deletion) or None}
+        stored: Json = {
+            name: NULL if value is None else value for name, value in self._storable(response).items()
+        }
+        return call(
+            "finish_write",
+            handle=self._handle,
+            **stored,
+            receipt=self._receipt(
+                "completed", changed_fields=fields, **result_fields(response, "succeeded"), **receipt
+            ),
+            reference=receipt.get("provider_reference"),
+            now_unix_ms=self._arguments.get("now_unix_ms"),
+            **({} if attempt.route.protected else own),
+        )
+
+    def _completed(self, response: Response) -> Response:
+        """Call this after the transaction, because the last statement can have gone with its commit."""
+        assert self._last
+        if not self._last.is_done:
+            raise transaction_ended()
+        protection.report_changes(response, self._last.json)
+        self._name_resource(response)
+        self._omit_collection(response)
         return with_outcome(response, "created")
 
-    async def _before_checks(self, db: Values) -> int | None:
+    def _storable(self, response: Response | None) -> Json:
+        attempt = self._attempt
+        has_reads = bool(attempt.request.declared.read_headers)
+        return storable(response, attempt.route_digest, bool(attempt.route.command), has_reads)
+
+    async def _before_checks(self, db: Statements) -> int | None:
         return None if self._attempt.route.protected else self._write.version
 
-    async def _before_commit(self, db: Values) -> None:
+    async def _before_commit(self, db: Statements) -> None:
         """End a preview at the handler's first commit, and fail a write whose own version is unchecked."""
         confinement = self._write._confinement
         try:
@@ -423,7 +451,7 @@ class Execution:
             confinement.fail(error)
             raise
 
-    async def _require_checked_version(self, db: Values) -> None:
+    async def _require_checked_version(self, db: Statements) -> None:
         write = self._write
         if self._attempt.route.versioned and not write.version_matched:
             raise ConfigurationError(
@@ -431,7 +459,9 @@ class Execution:
                 "call `write.next_version(current)`, or declare the route with `versioned=False`"
             )
         if write._was_read_early and write.previous_version and not self._attempt.route.effect:
-            await self._services.recent.check_other_spellings(db, self._attempt, write.previous_version)
+            await self._services.recent.check_other_spellings(
+                db, self._handle, self._attempt, write.previous_version
+            )
 
     async def _check_own_version(self, response: Response) -> None:
         """Check the version that the handler keeps in its own column, and add it to the response."""
@@ -445,14 +475,14 @@ class Execution:
                 )
             response.headers = version_headers(write.version) | response.headers
 
-    async def _handle(self) -> Response:
+    async def _run_handler(self) -> Response:
         assert self._verdict
         route, db, confinement = self._attempt.route, self._db, self._write._confinement
         if not route.protected and not self._verdict.get("is_latest"):
             recent = self._services.recent
-            self._write._missable_version = await recent.missable_version(self._db, self._attempt)
-        if idle_timeout := self._own_commits.idle_timeout:
-            await db.value(_IDLE_TIMEOUT, idle_timeout)
+            self._write._missable_version = await recent.missable_version(
+                self._db, self._handle, self._attempt
+            )
 
         try:
             async with (
@@ -478,7 +508,7 @@ class Execution:
                 with (
                     watching(watch) if watch else nullcontext(),
                     self._attempt.forbidding_header_reads(),
-                    accepting_inner_routes(OpenWrite(self._services, db, self._write, self._document)),
+                    accepting_inner_routes(OpenWrite(self._services, db, self._write, self._handle)),
                 ):
                     queries = confinement.queries
                     response = _as_response(await resolved(self._handler(self._write)))
@@ -519,40 +549,6 @@ class Execution:
         async with watching_sessions(watch, self._db, self._on_own_connection):
             with caught_errors:
                 yield watch
-
-    async def _finish(self, response: Response, fields: list[str]) -> None:
-        if not await self._store_success(response, fields):
-            raise transaction_ended()
-        result = result_fields(response, "succeeded") | self._written
-        await self._add_receipt(self._db, "completed", changed_fields=fields, **result)
-
-    async def _store_success(
-        self, response: Response, fields: list[str], reference: str | None = None
-    ) -> bool:
-        """Return false if the record is gone, has ended or belongs to a later claim."""
-        assert self._verdict
-        db, document, version = self._db, self._document, self._write.version
-        is_deferred = bool(self._verdict.get("record_deferred"))
-        # The handler may have returned the response of a nested write.
-        response.headers.pop(protection.CHANGED_HEADER, None)
-
-        if self._attempt.route.protected:
-            response.headers.setdefault("cache-control", "no-transform")
-            stored = storable(document, response)
-            result = await protection.conclude(db, document, stored, is_deferred, reference)
-            self._written = protection.report_changes(response, result)
-            if result["protected"]:
-                protection.report_version(response, result["version"])
-            if created := result.get("created"):
-                response.headers[RESOURCE_HEADER] = created
-            return bool(result["finished"])
-
-        if self._verdict.get("tracked"):
-            self._written = protection.report_changes(response, await protection.settle(db, document))
-        if is_deferred:
-            await db.value(_COMPLETE, document, *storable(document, response), "succeeded", version, fields)
-            return True
-        return await finish(db, document, "succeeded", response, reference, version, fields)
 
     async def _after_failure(self, error: Exception) -> None:
         transient = transient_rejection(error)
@@ -624,18 +620,17 @@ class Execution:
     ) -> Any:
         """Return the state of the record. A handler's own 4xx is final, and any other ending is unknown."""
         refusal = response if response and 400 <= response.status < 500 else None
-        _, headers, body = storable(self._document, refusal)
-        state = await db.value(_FAIL_COMMITTED, self._document, refusal and refusal.status, headers, body)
         written = self._own_commits.written
-        if state == "failed" and refusal:
-            await self._add_receipt(db, "completed", **result_fields(refusal, "failed"), **written)
-        elif state == "unknown":
-            await self._add_receipt(db, "accepted", **_UNKNOWN_RECEIPT, **written)
-
-        route = self._document.get("undecided_route")
-        if route and state and isinstance(error, Rejection) and error.code in REJECTED_CHANGES:
-            await db.value(NOTE_COMMITS, route)
-        return state
+        result = await self._fail(
+            db,
+            "committed",
+            receipt=self._receipt("completed", **result_fields(refusal, "failed"), **written)
+            if refusal
+            else self._receipt("accepted", **UNKNOWN_RECEIPT, **written),
+            **self._storable(refusal) | {"status": refusal and refusal.status},
+            repeats_commits=isinstance(error, Rejection) and error.code in REJECTED_CHANGES,
+        )
+        return result["state"]
 
     async def _record(self, record: Callable[[Database], Coroutine[Any, Any, None]]) -> None:
         try:
@@ -660,37 +655,54 @@ class Execution:
 
     async def _record_failure(self, db: Database, error: BaseException) -> None:
         """Raise the high-water marks again: the rollback discarded them, but they must stop older holders."""
-        await db.value(OBSERVE, self._attempt.grant)
+        claims = self._attempt.grant
         if self._may_have_applied():
-            return
-        if isinstance(error, Rejection):
-            await self._add_details(db, error)
-            if columns := error.problem.get("columns"):
-                await db.value(_NOTE_FAILED_APPROVAL, self._document, columns)
+            await self._fail(db, claims=claims)
+        elif isinstance(error, Rejection):
             conflicts = error.problem.get("changes") if error.code == "stale_version" else None
-            await self._add_receipt(
-                db, "rejected", status=error.status, error=error.code, conflicts=conflicts
+            result = await self._fail(
+                db,
+                claims=claims,
+                receipt=self._receipt("rejected", status=error.status, error=error.code, conflicts=conflicts),
+                columns=error.problem.get("columns") or None,
+                seen_version=self._add_details(error),
             )
+            _add_changed_fields(error, result)
         else:
             status = getattr(error, "status_code", None)
-            await self._add_receipt(db, "rejected", status=status if isinstance(status, int) else None)
+            receipt = self._receipt("rejected", status=status if isinstance(status, int) else None)
+            await self._fail(db, claims=claims, receipt=receipt)
 
-    async def _add_details(self, db: Database, rejection: Rejection) -> None:
+    async def _fail(self, db: Database, ending: str | None = None, **arguments: Any) -> Json:
+        handle, now = self._own_commits.handle or NULL, self._arguments.get("now_unix_ms")
+        return dict(await db.call("fail_write", handle=handle, ending=ending, now_unix_ms=now, **arguments))
+
+    def _add_details(self, rejection: Rejection) -> int | None:
+        """Return the version after which changed fields explain the rejection, if any."""
         attempt = self._attempt
         rejection.problem.setdefault("resource", attempt.resource)
-        if is_about_positions(rejection):
-            return
-        if rejection.code == "stale_version" and attempt.expected and attempt.expected.versions:
-            rejection.problem.setdefault("expected_etag", attempt.expected.etag)
-            realm, seen = (attempt.grant["iss"], attempt.grant["tenant"]), max(attempt.expected.versions)
-            if fields := json.loads(await db.value(_CHANGED_SINCE, *realm, attempt.resource, seen)):
-                rejection.problem["changed_fields"] = fields
+        if is_about_positions(rejection) or rejection.code != "stale_version":
+            return None
+        if not (attempt.expected and attempt.expected.versions):
+            return None
+        rejection.problem.setdefault("expected_etag", attempt.expected.etag)
+        return max(attempt.expected.versions)
+
+    def _receipt(self, stage: str, **fields: Any) -> Json | None:
+        is_due = self._services.has_receipts and not self._attempt.preview
+        return receipt_of_attempt(self._attempt, stage, **fields) if is_due else None
 
     async def _add_receipt(self, db: Database, stage: str, **fields: Any) -> None:
-        if (receipts := self._services.receipts) and not self._attempt.preview:
-            await receipts.add(
-                db, self._attempt.grant["iss"], claims_of_attempt(self._attempt, stage) | fields
+        if receipt := self._receipt(stage, **fields):
+            realm = {"of_cluster": self._attempt.grant["iss"], "of_tenant": self._attempt.grant["tenant"]}
+            await db.call(
+                "post_messages", **realm, topics=(TOPIC,), keys=("",), bodies=(json.dumps(receipt),)
             )
+
+
+def _add_changed_fields(rejection: Rejection, result: Json) -> None:
+    if fields := result["changed_fields"]:
+        rejection.problem["changed_fields"] = fields
 
 
 def _as_response(result: Any) -> Response:

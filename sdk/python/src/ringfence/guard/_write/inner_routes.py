@@ -1,7 +1,6 @@
 """Runs a guarded view that another one calls as a part of the caller's write."""
 
 import copy
-import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -11,7 +10,8 @@ from typing import TypeVar
 from .._common.messages import Request
 from .._common.overrides import overridden
 from .._common.rejection import Json, Rejection, from_verdict
-from .._database.database import Database, run_blocking
+from .._database.coroutines import run_blocking
+from .._database.database import Database, is_idle
 from .._route.command import Command, business_key_of, check_spelling, disregards_independent, resource_of
 from .._route.further import Further, further_of, needs_command
 from .._route.route import Route, placeholders
@@ -25,23 +25,6 @@ _BATCH_REMEDY = (
     "their shared work to a plain function"
 )
 
-_LACK_OF_COVER = "SELECT ringfence.lack_of_cover(CAST(%s AS jsonb), CAST(%s AS text))::text"
-_DENIAL = """
-    SELECT ringfence.denial(
-        CAST(%s AS jsonb) || jsonb_build_object('action', CAST(%s AS text)), CAST(%s AS text))::text"""
-# The database checks the changed rows against the outer action, so the inner one must be allowed wherever
-# that is. Without `rules`, a scope needs approval if any of its resources does.
-_STRICTER_SCOPE = """
-    SELECT min(jsonb_build_array(scope->>'s', own->>'error')::text)
-    FROM CAST(%s AS jsonb) AS attempt, CAST(%s AS text) AS action,
-        ringfence.expand_grant(attempt->'grant') AS claims, jsonb_array_elements(claims->'scopes') AS scope,
-        jsonb_build_object('grant', claims - 'rules', 'resource', scope->>'s', 'covers', NULL) AS whole_scope,
-        ringfence.cover(attempt || whole_scope) AS enclosing,
-        jsonb_build_object('action', action, 'further_actions', NULL) AS only_action,
-        ringfence.cover(attempt || whole_scope || only_action) AS own
-    WHERE enclosing->>'verdict' = 'permitted'
-        AND (own->>'verdict' = 'refused' OR own->'needs_approval' = 'true')"""
-
 
 @dataclass
 class OpenWrite:
@@ -50,7 +33,7 @@ class OpenWrite:
     owner: object
     db: Database
     write: Write
-    document: Json
+    handle: str
     has_ended: bool = False
     rejection: Rejection | None = None
 
@@ -120,32 +103,40 @@ class OpenWrite:
             )
 
     async def _require_grant(self, resource: str, actions: list[str]) -> None:
-        attempt, db = self.write._attempt, self.db
-        if resource != attempt.resource and (lack := await db.value(_LACK_OF_COVER, self.document, resource)):
-            raise from_verdict(json.loads(lack))
+        attempt = self.write._attempt
+        if resource != attempt.resource and (lack := await self._inspect("inner_resource", resource)):
+            raise from_verdict(lack)
 
         for action in actions:
             if action != attempt.route.action and action not in attempt.further.actions:
                 await self._require_action(resource, action)
 
     async def _require_action(self, resource: str, action: str) -> None:
-        attempt, db = self.write._attempt, self.db
-        if denial := await db.value(_DENIAL, self.document, action, resource):
-            raise from_verdict(json.loads(denial))
-        if _may_create_denied_rows(attempt, action):
+        refusal = await self._inspect("inner_action", resource, action)
+        if refusal and "scope" not in refusal:
+            raise from_verdict(refusal)
+        if _may_create_denied_rows(self.write._attempt, action):
             detail = (
                 f"this route calls one with the action {action}, which a rule denies on some "
                 "resources; call that route directly"
             )
             raise Rejection("action_not_permitted", detail, resource=resource)
-        if stricter := await db.value(_STRICTER_SCOPE, self.document, action):
-            scope, error = json.loads(stricter)
-            problem = "the grant does not allow" if error else "is denied or needs its own approval"
+        if refusal:
+            scope, error = refusal["scope"], refusal["error"]
+            needs_approval = error == "approval_required"
+            problem = "is denied or needs its own approval" if needs_approval else "the grant does not allow"
             detail = (
                 f"this route calls one with the action {action}, which {problem} on {scope}; "
                 "call that route directly, or acquire a lease without that limit"
             )
-            raise Rejection(error or "approval_required", detail, resource=resource)
+            raise Rejection(error, detail, resource=resource)
+
+    async def _inspect(self, question: str, resource: str, action: str | None = None) -> Json | None:
+        # Like the handler's own statements, this must not begin a transaction after the guard's has ended.
+        self.write._confinement.require_open(is_idle(await self.db.driver_connection()))
+        arguments = {"question": question, "handle": self.handle, "resource": resource, "action": action}
+        refusal: Json | None = await self.db.call("inspect_write", **arguments)
+        return refusal
 
 
 _OPEN: ContextVar[OpenWrite | None] = ContextVar("ringfence_open_write", default=None)

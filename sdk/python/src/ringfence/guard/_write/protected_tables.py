@@ -1,24 +1,12 @@
-"""The calls that check a write against the protected tables. See docs/reference/guard-sql.md."""
-
-import json
+"""Applies the checks of protected tables to a write and its response. See docs/reference/guard-sql.md."""
 
 from ...errors import ConfigurationError
 from .._common.headers import reject_preconditions
-from .._common.messages import Response, version_headers
+from .._common.messages import RESOURCE_HEADER, Response, version_headers
 from .._common.rejection import Json
-from .._database.commit_check import NOTE_ROLE
-from .._database.database import Database
 from .attempt import Attempt
 
 CHANGED_HEADER = "ringfence-changed"
-_SETTLE = """
-    SELECT CASE WHEN current_setting('ringfence.open_key', true) = CAST(%s AS text)
-        THEN ringfence.settle(CAST(%s AS jsonb))::text END"""
-_CONCLUDE = """
-    SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
-        NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
-RESUME = f"SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb)), {NOTE_ROLE}"
-LEAVE = "SELECT ringfence.leave()"
 
 
 def require_table(attempt: Attempt, verdict: Json) -> None:
@@ -30,43 +18,21 @@ def require_table(attempt: Attempt, verdict: Json) -> None:
             f"no protected table has the resource {attempt.resource}; call `ringfence.protect` in a "
             "migration, and declare a route that creates resources with `creates=True`"
         )
-    if route.positions and "position" not in verdict:
-        raise ConfigurationError(
-            "the `ringfence` schema is too old for `positions`; call `ringfence.guard.migrate(database)`"
-        )
     if route.positions and not verdict.get("protected"):
         reject_preconditions(attempt.request.headers, f"{attempt.resource} has no version")
 
 
-def require_summaries(verdict: Json) -> None:
-    """Fail if the database has disregarded the attempt's `summary`. One that knows it starts a dry run."""
-    is_held = verdict.get("error") == "approval_required" and not {"resource", "skips_dry_run"} & {*verdict}
-    if is_held or (verdict["verdict"] == "permitted" and "summary" not in verdict):
-        raise ConfigurationError(
-            "the `ringfence` schema is too old for `summary`; call `ringfence.guard.migrate(database)`"
-        )
-
-
-async def conclude(
-    db: Database, document: Json, stored: tuple[object, ...], is_deferred: bool, reference: str | None
-) -> Json:
-    result = await db.value(_CONCLUDE, document, *stored, is_deferred, reference, document.get("begun"))
-    return dict(json.loads(result))
-
-
-async def settle(db: Database, document: Json) -> Json:
-    """Check the protected rows of a route that keeps its own version."""
-    return dict(json.loads(await db.value(_SETTLE, document["key"], document) or "{}"))
-
-
-def report_changes(response: Response, result: Json) -> Json:
-    """Name the changed resources in the response, and return the members for the receipt."""
+def report_changes(response: Response, result: Json) -> None:
+    """Add the result of `finish_write` to a response, as the database has done to the stored one."""
     if changed := result.get("changed"):
         response.headers[CHANGED_HEADER] = changed
-    return dict(result.get("written") or {})
+    if result["protected"]:
+        _report_version(response, result["version"])
+    if created := result.get("created"):
+        response.headers[RESOURCE_HEADER] = created
 
 
-def report_version(response: Response, version: int | None) -> None:
+def _report_version(response: Response, version: int | None) -> None:
     """Make the response match its record, in which the database has replaced the handler's own ETag."""
     for name in ("etag", "ringfence-version"):
         response.headers.pop(name, None)

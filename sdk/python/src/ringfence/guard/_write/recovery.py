@@ -1,6 +1,5 @@
 """Repairs by an operator: unknown effects, a restored database, and the records of other clusters."""
 
-import json
 from dataclasses import dataclass, fields
 
 import psycopg
@@ -8,31 +7,15 @@ import psycopg
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError, InvalidRequest
 from .._cluster.link import Realm
-from .._cluster.receipts import Receipts, claims_of_record
+from .._cluster.receipts import receipt_of_record
 from .._common.messages import Response
 from .._common.rejection import Json, Rejection
 from .._database.database import Database
 from .._route.claim import UnknownEffect, stable_key
-from .effects import FREE
-from .execution import finish, result_fields
+from .execution import result_fields
+from .replays import storable
 
-_UNKNOWN = """
-    SELECT coalesce(jsonb_agg(to_jsonb(found) ORDER BY deadline_unix_ms), '[]')::text FROM (
-        SELECT cluster, principal, key, resource, action, reference, deadline_unix_ms
-        FROM ringfence.operations AS operation, CAST(%s AS text) AS own, CAST(%s AS text) AS of_tenant
-        WHERE cluster = ANY (
-            own || ARRAY(SELECT other FROM ringfence.other_clusters(own, of_tenant) WHERE is_adopted))
-            AND tenant = of_tenant AND state IN ('running', 'unknown')
-            AND ringfence.state_at(operation, ringfence.now_of('{}')) = 'unknown'
-        ORDER BY deadline_unix_ms LIMIT %s) AS found"""
-_RECORD = """
-    SELECT (SELECT (to_jsonb(operation) || jsonb_build_object('state', ringfence.state_at(operation, now),
-            'left_ms', deadline_unix_ms - now))::text
-        FROM ringfence.operations AS operation, ringfence.now_of('{}') AS now
-        WHERE cluster = %s AND tenant = %s AND principal = %s AND key = %s FOR UPDATE OF operation)"""
-_RESEED = """
-    SELECT ringfence.reseed(ringfence.expand_grant(CAST(%s AS jsonb)),
-        ARRAY(SELECT jsonb_array_elements_text(CAST(%s AS jsonb))))::text"""
+_EFFECT_MEMBERS = ("cluster", "principal", "key", "resource", "action", "reference", "deadline_unix_ms")
 _UNDECIDED = (
     "the database has %(records)d records of another cluster, %(cluster)s, of which %(unresolved)d are "
     "unresolved, and retries of their keys are rejected; if this cluster replaces that one, call "
@@ -61,9 +44,14 @@ class Reseeded:
 
 
 async def unknown(db: Database, realm: Realm, limit: int) -> list[UnknownEffect]:
-    rows = json.loads(await db.value(_UNKNOWN, *realm, limit))
+    rows = await db.call(
+        "find_operations", cluster=realm[0], tenant=realm[1], max_count=min(limit, 2**31 - 1)
+    )
     return [
-        UnknownEffect(stable_key=stable_key(row["cluster"], realm[1], row["principal"], row["key"]), **row)
+        UnknownEffect(
+            stable_key=stable_key(row["cluster"], realm[1], row["principal"], row["key"]),
+            **{name: row[name] for name in _EFFECT_MEMBERS},
+        )
         for row in rows
     ]
 
@@ -71,39 +59,41 @@ async def unknown(db: Database, realm: Realm, limit: int) -> list[UnknownEffect]
 async def resolve(
     db: Database,
     realm: Realm,
-    receipts: Receipts | None,
+    has_receipts: bool,
     effect: UnknownEffect,
     response: Response | None,
     evidence: str,
 ) -> None:
     cluster = effect.cluster or realm[0]
-    record = json.loads(await db.value(_RECORD, cluster, realm[1], effect.principal, effect.key) or "null")
-    if not record:
+    identity = {"cluster": cluster, "tenant": realm[1], "principal": effect.principal, "key": effect.key}
+    if not (records := await db.call("find_operations", **identity, with_adopted=False, for_update=True)):
         raise Rejection("not_found", "no operation has this principal and idempotency key; list them again")
-    # Evidence about an earlier claim says nothing about a later one.
-    if (record["state"], record["deadline_unix_ms"]) != ("unknown", effect.deadline_unix_ms):
-        raise Rejection("invalid_transition", "the operation has ended or was claimed again; list them again")
-    document = {
-        "grant": {"iss": cluster, "tenant": realm[1], "principal": effect.principal},
-        "key": effect.key,
-    }
-    if response:
-        state = "succeeded" if response.status < 400 else "failed"
-        await finish(db, document, state, response, evidence)
-        claims = claims_of_record(record, "completed") | result_fields(response, state)
-    elif (left_ms := record["left_ms"] or 0) > 0:
+
+    state = "freed" if not response else "succeeded" if response.status < 400 else "failed"
+    stage, result = ("completed", result_fields(response, state)) if response else ("rejected", {})
+    receipt = receipt_of_record(
+        records[0], stage, from_state="unknown", provider_reference=evidence, **result
+    )
+    refusal = await db.call(
+        "resolve_operation",
+        **identity,
+        state=state,
+        **storable(response),
+        reference=evidence,
+        receipt=receipt if has_receipts else None,
+        deadline_unix_ms=effect.deadline_unix_ms or 0,
+        journal=realm[0],
+    )
+    if refusal and refusal["error"] == "operation_in_progress":
         detail = "the call may still be on its way; check with the provider again after the deadline"
-        raise Rejection("operation_in_progress", detail, retry_after_ms=left_ms)
-    else:
-        await db.value(FREE, document, None)
-        claims = claims_of_record(record, "rejected")
-    if receipts:
-        await receipts.add(db, realm[0], claims | {"from_state": "unknown", "provider_reference": evidence})
+        raise Rejection("operation_in_progress", detail, retry_after_ms=refusal["left_ms"])
+    if refusal:
+        raise Rejection("invalid_transition", "the operation has ended or was claimed again; list them again")
 
 
 async def reseed(db: Database, grant: Json, scopes: list[str]) -> Reseeded:
     try:
-        report = json.loads(await db.value(_RESEED, grant, scopes))
+        report = await db.call("reseed", claims=grant, scopes=tuple(scopes))
     except psycopg.Error as error:
         if error.sqlstate != "RF500":
             raise
@@ -126,7 +116,8 @@ def log_reseed(report: Reseeded, requested: list[str]) -> None:
 
 
 async def warn_of_other_clusters(db: Database, realm: Realm) -> None:
-    for other in json.loads(await db.value("SELECT ringfence.undecided_clusters(%s, %s)::text", *realm)):
+    arguments = {"of_cluster": realm[0], "of_tenant": realm[1]}
+    for other in await db.call("describe_database", select="undecided::text", **arguments):
         log.warning(_UNDECIDED, other | {"own": realm[0], "tenant": realm[1]})
 
 

@@ -6,7 +6,6 @@ from ..._common.log import guard_log as log
 from .._database.connection import Source, transact
 from .._route.route import Route
 
-NOTE_COMMITS = "SELECT ringfence.note_repeated_commits(CAST(%s AS text))"
 # After a commit, only further changes are rejected with these. Another code can be the handler's own.
 REJECTED_CHANGES = (
     "action_not_permitted",
@@ -48,7 +47,7 @@ class RepeatedCommits:
 
     def _record(self, name: str) -> None:
         try:
-            if transact(self._source, lambda db: db.value(NOTE_COMMITS, name)):
+            if transact(self._source, lambda db: db.call("close_route", undecided_route=name)):
                 log.warning("%s commits more than once, so it refuses agents until you set `atomic`", name)
                 return
         except Exception as error:

@@ -17,6 +17,7 @@ PAIRED_HEADER = "ringfence-paired"
 READS_HEADER = "ringfence-reads"
 # The other guards store the last one.
 PRIVATE_HEADERS = (ROUTE_HEADER, PAIRED_HEADER, READS_HEADER, "ringfence-command")
+_MAX_STORED_BODY_BYTES = 64 * 1024
 _PREFIX = re.compile("|api|v[0-9]+")
 # Other headers, such as cookies, apply only to the first request.
 _STORED_HEADERS = {
@@ -78,6 +79,16 @@ def stored_headers(
     if has_reads:
         kept.append((READS_HEADER, "true"))
     return [*kept, (ROUTE_HEADER, route)] if route else kept
+
+
+def storable(
+    response: Response | None, route: str | None = None, is_paired: bool = False, has_reads: bool = False
+) -> Json:
+    """Return the arguments of an SQL function that stores a response."""
+    if not response or len(response.body) > _MAX_STORED_BODY_BYTES or is_confidential(response):
+        return {"status": None, "headers": None, "body": None}
+    headers = stored_headers(response, route, is_paired, has_reads)
+    return {"status": response.status, "headers": headers, "body": bytes(response.body)}
 
 
 def stored_response(verdict: Json, route: str | None) -> Response:
