@@ -1,21 +1,95 @@
 -- Notices more of the writes and restores that could lose an edit. `../schema/` explains the tables and functions.
 
-ALTER TABLE ringfence.history ADD COLUMN repeated_commits text[] NOT NULL DEFAULT '{}';
-
 -- Lets a lease on a subtree skip the older marks. People's writes do not use this table. An operator may have built the index concurrently.
 CREATE INDEX IF NOT EXISTS marks_by_fence ON ringfence.marks
     ((cluster || ' ' || tenant || ' ' || split_part(scope, '/', 1)), greatest(exclusive, shared, optimistic));
+
+-- The tables are locked in the order in which a write uses them, so that the writes in progress can end. No row is rewritten.
+ALTER TABLE ringfence.fence_holders ADD COLUMN scopes_hash bigint;
+ALTER TABLE ringfence.history ADD COLUMN repeated_commits text[] NOT NULL DEFAULT '{}';
+ALTER TABLE ringfence.protected_tables ADD COLUMN stamp bigint, ADD COLUMN stamped_columns smallint;
+CREATE INDEX protected_tables_collection ON ringfence.protected_tables ((coalesce(substring(family FROM '^[^{]*/'), '') || '**'));
+
+CREATE SEQUENCE ringfence.counts_all_until;
+GRANT SELECT, UPDATE ON SEQUENCE ringfence.counts_all_until TO PUBLIC;
+
+CREATE TYPE ringfence.attempt AS (
+    cluster text, tenant text, principal text, run text, lease text, fence bigint, claims text,
+    key text, fingerprint text, other_fingerprints text[], resource text, action text, account text, route text, undecided_route text,
+    compare boolean, check_tables boolean, check_statements boolean, atomic boolean,
+    positions text, check_positions text, expected_versions jsonb,
+    leeway_ms bigint, retention_ms bigint, now_unix_ms bigint, deadline_ms bigint, is_deferred boolean, options jsonb
+);
+CREATE TYPE ringfence.plain_subject AS (
+    families text[], relations oid[], stamps bigint[], weight bigint, version bigint, epoch text, restored_unix_ms bigint
+);
+CREATE TYPE ringfence.admitted_resource AS (
+    rejection jsonb, subject text, families text[], version bigint, sum bigint, may_conflict boolean, relations oid[], stamps bigint[]
+);
+CREATE TYPE ringfence.read_check AS (
+    rejection jsonb, subject text, families text[], version bigint, sum bigint, writer text, response_position text,
+    plain ringfence.plain_subject
+);
 
 -- BEGIN GENERATED. Edit `../schema/`, and run scripts/generate-migration.
 
 DROP FUNCTION ringfence.overlapping;
 DROP FUNCTION ringfence.is_over;
 DROP FUNCTION ringfence.complete;
+DROP FUNCTION ringfence.tables_of;
+DROP FUNCTION ringfence.compare_version;
 DROP FUNCTION ringfence.insert_record;
 DROP FUNCTION ringfence.track_passed;
+DROP FUNCTION ringfence.parse_positions;
+DROP FUNCTION ringfence.compare_reads;
+DROP FUNCTION ringfence.last_start;
+DROP FUNCTION ringfence.table_counters;
 DROP FUNCTION ringfence.is_truncated;
 
+CREATE FUNCTION ringfence.typed_attempt(document jsonb) RETURNS ringfence.attempt LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    claims jsonb := document->'grant';
+BEGIN
+    RETURN ROW(claims->>'iss', claims->>'tenant', claims->>'principal', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, NULL,
+        document->>'key', document->>'fingerprint', NULL, document->>'resource', document->>'action', document->>'account', NULL, NULL,
+        document->'compare' = 'true', document->'check_tables' = 'true', NULL, NULL,
+        document->>'positions', nullif(document->>'check_positions', 'false'), nullif(document->'expected_versions', 'null'),
+        NULL, NULL, (document->>'now_unix_ms')::bigint, nullif(document->>'deadline_ms', '')::bigint, document ? 'record_deferred',
+        document)::ringfence.attempt;
+END $$;
+
+CREATE FUNCTION ringfence.document_of(attempt ringfence.attempt) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF attempt.claims IS NULL THEN
+        RETURN attempt.options;
+    END IF;
+    RETURN jsonb_strip_nulls(to_jsonb(attempt) - '{cluster, tenant, principal, run, lease, fence, claims, is_deferred, options}'::text[])
+        || jsonb_build_object('grant', attempt.claims::jsonb, 'leeway_ms', attempt.leeway_ms) || coalesce(attempt.options, '{}')
+        || CASE WHEN attempt.is_deferred THEN '{"record_deferred": true}'::jsonb ELSE '{}' END;
+END $$;
+
+CREATE FUNCTION ringfence.handle_of(attempt ringfence.attempt, verdict text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT verdict || E'\n' || attempt::text
+$$;
+
+CREATE FUNCTION ringfence.verdict_of(handle text) RETURNS jsonb LANGUAGE sql STABLE AS $$ SELECT split_part(handle, E'\n', 1)::jsonb $$;
+
+CREATE FUNCTION ringfence.typed_attempt_of(handle text) RETURNS ringfence.attempt LANGUAGE sql STABLE AS $$
+    SELECT substr(handle, strpos(handle, E'\n') + 1)::ringfence.attempt
+$$;
+
+CREATE FUNCTION ringfence.attempt_of(handle text, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ringfence.document_of(ringfence.typed_attempt_of(handle))
+        || jsonb_strip_nulls(jsonb_build_object('deadline_unix_ms', ringfence.verdict_of(handle)->'deadline_unix_ms', 'now_unix_ms', now_unix_ms));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 26 $$;
+
+CREATE FUNCTION ringfence.now_after(sent_unix_ms bigint) RETURNS bigint LANGUAGE sql VOLATILE AS $$
+    SELECT coalesce(sent_unix_ms + (date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000)::bigint,
+        (date_part('epoch', clock_timestamp()) * 1000)::bigint)
+$$;
 
 CREATE FUNCTION ringfence.state(name text) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT nullif(current_setting('ringfence.' || name, true), '')
@@ -30,7 +104,15 @@ BEGIN
     IF NOT ringfence.is_guarded() THEN
         RAISE 'this transaction has no admitted write; a handler must not end its transaction or run RESET ALL' USING ERRCODE = 'RF500';
     END IF;
-    RETURN ringfence.state('write');
+    IF ringfence.state('write') IS NOT NULL THEN
+        RETURN ringfence.state('write');
+    END IF;
+
+    RETURN ringfence.set_state('write', (
+        jsonb_build_object('attempt', ringfence.attempt_of(ringfence.state('handle')), 'verdict', ringfence.verdict_of(ringfence.state('handle')))
+        || CASE WHEN ringfence.state('shapes') IS NULL THEN '{}' ELSE jsonb_build_object('shapes', ringfence.state('shapes'), 'counters', (
+            SELECT coalesce(jsonb_object_agg(counts[place][1], counts[place][2]), '{}')
+            FROM CAST(ringfence.state('counts') AS bigint[]) AS counts, generate_subscripts(counts, 1) AS place)) END)::text);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -116,9 +198,60 @@ BEGIN
         THEN 'skipping' ELSE '' END, true) = '';
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.cover(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    resource text := attempt->>'resource';
+    claims jsonb := attempt->'grant';
+    entry jsonb;
+BEGIN
+    IF attempt->>'further_actions' IS NOT NULL OR attempt->>'covers' IS NOT NULL THEN
+        RETURN ringfence.cover_further(attempt);
+    END IF;
+
+    entry := ringfence.entry_for(claims->'scopes', resource);
+    IF entry IS NULL THEN
+        RETURN ringfence.refusal('out_of_scope');
+    END IF;
+    IF entry->>'m' = 's' OR NOT coalesce(entry->'a', '["*"]') ?| ARRAY['*', attempt->>'action']
+        OR (coalesce(claims->>'authority', 'write') <> 'write' AND NOT coalesce((attempt->>'preview')::boolean, false))
+    THEN
+        RETURN ringfence.refusal('action_not_permitted');
+    END IF;
+    RETURN jsonb_build_object('verdict', 'permitted', 'scope', entry->>'s', 'mode', entry->>'m', 'needs_approval',
+        lower(coalesce(entry->>'apr', '[]') COLLATE "C")::jsonb ?| ARRAY['*', lower((attempt->>'action') COLLATE "C")]
+            AND (claims->'rules' IS NULL OR ringfence.rules_require_approval(claims->'rules', resource, attempt->>'action')));
+END $$;
+
+CREATE FUNCTION ringfence.entry_for(entries jsonb, resource text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    scope text;
+BEGIN
+    FOR place IN 0..jsonb_array_length(entries) - 1 LOOP
+        scope := entries->place->>'s';
+        IF scope = resource THEN
+            RETURN entries->place;
+        ELSIF right(scope, 3) = '/**' AND starts_with(resource || '/', left(scope, -2)) THEN
+            RETURN entries->place;
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+CREATE FUNCTION ringfence.allows_freely(claims jsonb, entry jsonb, action text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT (entry->>'m' <> 's' AND coalesce(claims->>'authority', 'write') = 'write' AND coalesce(entry->'a', '["*"]') ?| ARRAY['*', action]
+        AND coalesce(entry->'apr', '[]') = '[]') IS TRUE
+$$;
+
+CREATE FUNCTION ringfence.server_start_ms() RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint
+$$;
+
+CREATE FUNCTION ringfence.database_oid() RETURNS oid LANGUAGE sql IMMUTABLE AS $$ SELECT oid FROM pg_database WHERE datname = current_database() $$;
+
 CREATE FUNCTION ringfence.database_identity() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
-    database_oid text := (SELECT oid FROM pg_database WHERE datname = current_database());
+    database_oid text := ringfence.database_oid();
 BEGIN
     RETURN concat(database_oid, '/', (pg_control_system()).system_identifier);
 EXCEPTION WHEN OTHERS THEN
@@ -129,7 +262,19 @@ CREATE OR REPLACE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS
 BEGIN
     RETURN CASE WHEN NOT pg_is_in_recovery()
         THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid, '/', ringfence.database_identity(), '@',
-            (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
+            ringfence.server_start_ms()) END;
+END $$;
+
+CREATE FUNCTION ringfence.last_start(stored_unix_ms bigint, recovered_unix_ms bigint DEFAULT NULL) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF recovered_unix_ms IS NULL THEN
+        IF pg_is_in_recovery() THEN
+            RETURN stored_unix_ms;
+        END IF;
+        recovered_unix_ms := coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery(),
+            ringfence.now_of('{}'));
+    END IF;
+    RETURN greatest(stored_unix_ms, ringfence.server_start_ms(), recovered_unix_ms);
 END $$;
 
 CREATE FUNCTION ringfence.guard_id() RETURNS text LANGUAGE plpgsql STABLE AS $$
@@ -167,26 +312,106 @@ EXCEPTION WHEN SQLSTATE 'RF001' THEN
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.see(claims jsonb, exclusively boolean DEFAULT false) RETURNS jsonb
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    RETURN ringfence.check_fence(claims, claims->>'iss', claims->>'tenant', claims->>'lease', (claims->>'fence')::bigint, exclusively);
+END $$;
+
+CREATE FUNCTION ringfence.check_fence(claims jsonb, of_cluster text, of_tenant text, of_lease text, of_fence bigint, exclusively boolean)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_incarnation text := claims->>'inc';
+    entries jsonb := claims->'scopes';
+    of_hash bigint := hashtextextended(claims->>'scopes', 0);
+    sorted record := ringfence.sort_scopes(entries);
+    is_bound boolean;
+    newest record;
+    is_suspect boolean;
+    subtree text;
+    superseded_by jsonb;
+    ignored boolean;
+BEGIN
+    PERFORM FROM ringfence.fence_holders
+    WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease AND scopes_hash = of_hash
+        AND EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_incarnation);
+    is_bound := FOUND;
+    IF is_bound AND NOT exclusively THEN
+        ignored := ringfence.lock_marks(of_cluster, of_tenant, sorted.scopes, '{}', false) IS NULL;
+    ELSE
+        ignored := ringfence.present_grant(claims, exclusively) IS NULL;
+    END IF;
+
+    SELECT incarnation, witness, EXISTS (SELECT FROM ringfence.marks WHERE scope = ANY (sorted.above) AND cluster = of_cluster AND tenant = of_tenant
+        AND greatest(exclusive, shared, CASE WHEN scope = ANY (sorted.above_strict) THEN optimistic END) > of_fence) AS has_higher_mark
+    INTO newest FROM ringfence.lives WHERE cluster = of_cluster;
+    IF newest.incarnation <> of_incarnation THEN
+        RETURN jsonb_build_object('kind', 'life', 'fence', newest.witness);
+    END IF;
+
+    is_suspect := newest.has_higher_mark;
+    FOREACH subtree IN ARRAY sorted.subtrees LOOP
+        EXIT WHEN is_suspect;
+        SELECT greatest(exclusive, shared, CASE WHEN subtree || '/**' = ANY (sorted.above_strict) THEN optimistic END) > of_fence INTO is_suspect
+        FROM ringfence.newer_below(of_cluster, of_tenant, of_fence, subtree || '/', subtree || '0');
+    END LOOP;
+    IF is_suspect THEN
+        superseded_by := ringfence.newer_grant(claims);
+    END IF;
+
+    IF superseded_by IS NULL AND NOT entries @> '[{"m": "x"}]' THEN
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence) INTO superseded_by
+        FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence;
+    END IF;
+    IF superseded_by IS NULL AND NOT is_bound THEN
+        RETURN ringfence.bind_fence(claims, of_hash);
+    END IF;
+    RETURN superseded_by;
+END $$;
+
+CREATE FUNCTION ringfence.sort_scopes(entries jsonb, OUT scopes text[], OUT subtrees text[], OUT above text[], OUT above_strict text[])
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    scope text;
+    resource text;
+    is_strict boolean;
+    overlapping text;
+BEGIN
+    subtrees := '{}';
+    FOR place IN 0..coalesce(jsonb_array_length(entries), 0) - 1 LOOP
+        scope := entries->place->>'s';
+        is_strict := entries->place->>'m' IS DISTINCT FROM 'o';
+        resource := ringfence.resource_of(scope);
+        scopes := scopes || scope;
+        IF scope <> resource THEN
+            subtrees := subtrees || resource;
+        END IF;
+
+        FOREACH overlapping IN ARRAY ringfence.covering(resource) || ARRAY[resource, '**'] LOOP
+            above := above || overlapping;
+            IF is_strict THEN
+                above_strict := above_strict || overlapping;
+            END IF;
+        END LOOP;
+    END LOOP;
+    scopes := coalesce(scopes, '{}');
+END $$;
+
+CREATE FUNCTION ringfence.present_grant(claims jsonb, exclusively boolean) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     of_cluster text := claims->>'iss';
     of_tenant text := claims->>'tenant';
     of_incarnation text := claims->>'inc';
-    of_fence bigint := (claims->>'fence')::bigint;
-    first_scope text := claims #>> '{scopes,0,s}';
-    resource text;
-    overlapping text[];
+    of_fence bigint := claims->>'fence';
+    only_scope text := CASE WHEN claims #>> '{scopes,0,m}' = 'x' AND claims #> '{scopes,1}' IS NULL THEN claims #>> '{scopes,0,s}' END;
     is_new_incarnation boolean;
-    newest ringfence.lives;
-    entry record;
-    marks record;
-    conflicting record;
-    highest_fence bigint := of_fence;
-    superseded_by jsonb;
+    must_rise boolean;
     ignored boolean;
 BEGIN
-    is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
-        WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
+    SELECT NOT EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence)),
+        only_scope IS NOT NULL AND NOT EXISTS (SELECT FROM ringfence.marks
+            WHERE scope = only_scope AND cluster = of_cluster AND tenant = of_tenant AND NOT is_announced AND exclusive >= of_fence)
+    INTO is_new_incarnation, must_rise;
+
     IF is_new_incarnation THEN
         BEGIN
             PERFORM ringfence.lock_scopes(of_cluster, of_tenant, '{}', true, true);
@@ -198,29 +423,14 @@ BEGIN
         END;
     END IF;
 
-    IF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x'
-        AND EXISTS (SELECT FROM ringfence.marks
-            WHERE scope = first_scope AND cluster = of_cluster AND tenant = of_tenant AND NOT is_announced AND exclusive >= of_fence)
-    THEN
-        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], exclusively) IS NULL;
-        resource := ringfence.resource_of(first_scope);
-        overlapping := ringfence.covering(resource) || resource;
-        IF EXISTS (SELECT FROM ringfence.current_holder(
-            of_cluster, of_tenant, of_incarnation, claims->>'lease', of_fence, ARRAY[first_scope], overlapping))
-        THEN
-            IF first_scope = resource OR NOT ringfence.is_newer_below(
-                of_cluster, of_tenant, of_fence, ARRAY[resource || '/'], ARRAY[resource || '0'], '{x}')
-            THEN
-                RETURN NULL;
-            END IF;
-        END IF;
-    ELSIF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x' THEN
-        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], true) IS NULL;
-        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive) VALUES (of_cluster, of_tenant, first_scope, of_fence)
+    IF must_rise AND NOT is_new_incarnation THEN
+        ignored := ringfence.lock_marks(of_cluster, of_tenant, ARRAY[only_scope], ARRAY[only_scope], false) IS NULL;
+        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive) VALUES (of_cluster, of_tenant, only_scope, of_fence)
         ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive);
     ELSE
         PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
     END IF;
+
     IF is_new_incarnation THEN
         INSERT INTO ringfence.lives AS known (cluster, incarnation, witness) VALUES (of_cluster, of_incarnation, of_fence)
         ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness
@@ -229,41 +439,49 @@ BEGIN
         UPDATE ringfence.history SET has_several_clusters = true
         WHERE is_only_row AND NOT has_several_clusters AND EXISTS (SELECT FROM ringfence.lives WHERE cluster > '' AND cluster <> of_cluster);
     END IF;
-    SELECT * INTO newest FROM ringfence.lives WHERE cluster = of_cluster;
-    IF newest.incarnation <> of_incarnation THEN
-        RETURN jsonb_build_object('kind', 'life', 'fence', newest.witness);
-    END IF;
+END $$;
 
+CREATE FUNCTION ringfence.newer_grant(claims jsonb) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    of_fence bigint := claims->>'fence';
+    highest_fence bigint := of_fence;
+    entry record;
+    marks record;
+    conflicting record;
+    superseded_by jsonb;
+BEGIN
     FOR entry IN SELECT s, m FROM jsonb_to_recordset(claims->'scopes') AS scope (s text, m text) LOOP
-        marks := ringfence.overlapping(of_cluster, of_tenant, entry.s, of_fence);
+        marks := ringfence.overlapping(claims->>'iss', claims->>'tenant', entry.s, of_fence);
         CONTINUE WHEN coalesce(greatest(marks.exclusive, marks.shared, marks.optimistic), 0) <= highest_fence;
         SELECT mark.fence, mark.mode INTO conflicting
         FROM (VALUES ('x', marks.exclusive), ('s', marks.shared), ('o', marks.optimistic)) AS mark (mode, fence)
         WHERE mark.fence > highest_fence AND (entry.m = 'x' OR entry.m <> mark.mode) ORDER BY mark.fence DESC LIMIT 1;
         IF FOUND THEN
             highest_fence := conflicting.fence;
-            superseded_by := jsonb_build_object(
-                'kind', 'grant', 'scope', entry.s, 'mode', conflicting.mode, 'fence', highest_fence);
+            superseded_by := jsonb_build_object('kind', 'grant', 'scope', entry.s, 'mode', conflicting.mode, 'fence', highest_fence);
         END IF;
     END LOOP;
-
-    IF superseded_by IS NULL AND NOT claims @> '{"scopes": [{"m": "x"}]}' THEN
-        SELECT jsonb_build_object('kind', 'end', 'fence', fence) INTO superseded_by
-        FROM ringfence.ends WHERE cluster = of_cluster AND lease = claims->>'lease' AND fence > of_fence;
-    END IF;
-
-    IF superseded_by IS NULL THEN
-        INSERT INTO ringfence.fence_holders (cluster, tenant, fence, lease)
-        SELECT of_cluster, of_tenant, of_fence, claims->>'lease'
-        WHERE NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
-            AND (coalesce((claims->>'iat')::numeric, 0) * 1000 < failover_unix_ms + 5000
-                OR (timeline IS NOT NULL AND timeline <> ringfence.timeline())))
-        ON CONFLICT DO NOTHING;
-        SELECT jsonb_build_object('kind', 'end', 'fence', fence, 'duplicate', true) INTO superseded_by
-        FROM ringfence.fence_holders
-        WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> claims->>'lease';
-    END IF;
     RETURN superseded_by;
+END $$;
+
+CREATE FUNCTION ringfence.bind_fence(claims jsonb, of_hash bigint) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_lease text := claims->>'lease';
+    of_fence bigint := claims->>'fence';
+BEGIN
+    INSERT INTO ringfence.fence_holders (cluster, tenant, fence, lease, scopes_hash)
+    SELECT of_cluster, of_tenant, of_fence, of_lease, of_hash
+    WHERE NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
+        AND (coalesce((claims->>'iat')::numeric, 0) * 1000 < failover_unix_ms + 5000
+            OR (timeline IS NOT NULL AND timeline <> ringfence.timeline())))
+    ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        RETURN NULL;
+    END IF;
+    RETURN (SELECT jsonb_build_object('kind', 'end', 'fence', fence, 'duplicate', true) FROM ringfence.fence_holders
+        WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> of_lease);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.joins_holders(of_cluster text, of_tenant text, of_scope text, mode text, of_fence bigint) RETURNS boolean
@@ -330,15 +548,6 @@ BEGIN
         EXIT WHEN read_marks < max_marks;
         max_marks := max_marks * 8;
     END LOOP;
-END $$;
-
-CREATE OR REPLACE FUNCTION ringfence.is_newer_below(
-    of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[]
-) RETURNS boolean LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN EXISTS (
-        SELECT FROM unnest(low, high, modes) AS below (low, high, mode), ringfence.newer_below(of_cluster, of_tenant, of_fence, below.low, below.high)
-        WHERE exclusive > of_fence OR (shared > of_fence AND mode <> 's') OR (optimistic > of_fence AND mode <> 'o'));
 END $$;
 
 CREATE FUNCTION ringfence.personal_principal() RETURNS text LANGUAGE sql IMMUTABLE AS $$ SELECT 'target:people'::text $$;
@@ -614,23 +823,36 @@ BEGIN
     RETURN ringfence.check_written(state, written);
 END $$;
 
-CREATE FUNCTION ringfence.may_have_missed(header text, written ringfence.written_resource[]) RETURNS boolean
-LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+CREATE OR REPLACE FUNCTION ringfence.check_written(state jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
-    known text[] := ringfence.state('subject_read');
-    subject text := known[2];
-    snapshot txid_snapshot := known[3];
-    of_writer uuid := known[4];
-    known_restore bigint := known[5];
-    item ringfence.written_resource := written[1];
+    has_new_layout boolean;
 BEGIN
-    IF (cardinality(written) = 1 AND header = known[1] AND item.resource = subject AND snapshot IS NOT NULL) IS NOT TRUE THEN
-        RETURN true;
+    IF cardinality(written) = 1 THEN
+        has_new_layout := (ringfence.tables_of((written[1]).resource)).has_new_layout;
+    ELSE
+        has_new_layout := (SELECT bool_or((ringfence.tables_of(example)).has_new_layout)
+            FROM (SELECT min(resource) AS example FROM unnest(written) GROUP BY family) AS families);
     END IF;
-    RETURN NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row AND restored_unix_ms IS NOT DISTINCT FROM known_restore)
-        OR EXISTS (SELECT FROM ringfence.changes
-            WHERE resource = ANY (ARRAY[subject, item.family]) AND transaction_id >= txid_snapshot_xmin(snapshot)
-                AND NOT txid_visible_in_snapshot(transaction_id, snapshot) AND (resource = subject AND writer = of_writer) IS NOT TRUE);
+    IF has_new_layout THEN
+        PERFORM ringfence.notice_layouts();
+    END IF;
+
+    IF cardinality(written) = 1 AND (written[1]).resource = state #>> '{verdict,subject}' AND NOT (written[1]).sets_independent
+        AND state #>> '{attempt,action}' <> 'create' AND state #> '{verdict,families}' ? (written[1]).family
+    THEN
+        IF (ringfence.sum_changes((written[1]).resource, ARRAY(SELECT jsonb_array_elements_text(state #> '{verdict,families}')))).version
+            = (state #>> '{verdict,version}')::bigint + ringfence.has_changed_subject()::integer + ringfence.earlier_weight()
+            AND NOT (written[1]).is_new
+        THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
+    state := jsonb_set(state, '{attempt}', ringfence.with_match(state->'attempt', state->'verdict', is_admitted => true));
+    IF state #> '{attempt,disregards_independent}' = 'true' THEN
+        RETURN ringfence.check_independent(state, written);
+    END IF;
+    RETURN ringfence.lack_of_read(state->'attempt', written);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
@@ -640,10 +862,6 @@ DECLARE
     matched text;
     has_changed boolean;
 BEGIN
-    IF attempt->>'approval' IS NULL AND NOT ringfence.may_have_missed(attempt->>'positions', written) THEN
-        RETURN NULL;
-    END IF;
-
     disregards := coalesce(attempt->'disregards_independent' = 'true', false);
     result := ringfence.find_conflicts(attempt->>'positions', written, disregards);
     matched := attempt #>> '{matched,resource}';
@@ -756,9 +974,300 @@ BEGIN
     RETURN ((ringfence.sum_changes(item.resource, families)).version - own_weight)::text = version;
 END $$;
 
+CREATE FUNCTION ringfence.tables_matching(resource text, subtrees text[]) RETURNS SETOF ringfence.protected_tables LANGUAGE sql STABLE AS $$
+    SELECT * FROM ringfence.protected_tables
+    WHERE coalesce(substring(family FROM '^[^{]*/'), '') || '**' = ANY (subtrees) AND resource LIKE replace(family, '{}', '%')
+$$;
+
+CREATE FUNCTION ringfence.stamp_of(relation oid) RETURNS SETOF bigint LANGUAGE sql STABLE AS $$
+    SELECT hash_array_extended(ARRAY(SELECT xmin FROM pg_trigger WHERE tgrelid = relation AND tgenabled <> 'D' AND tgenabled <> 'R' ORDER BY tgname),
+        pg_relation_filenode(relation)::bigint)
+$$;
+
+CREATE FUNCTION ringfence.tables_of(
+    resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean, OUT relations oid[], OUT stamps bigint[],
+    OUT may_hide_rows boolean
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
+    listed record;
+    is_stamped boolean := true;
+    inexact_families text[];
+BEGIN
+    has_new_layout := false;
+    FOR listed IN
+        SELECT number, family, pattern, stamp, class.oid AS relation, relrowsecurity AS has_row_security,
+            relnatts = stamped_columns AND NOT relhassubclass AND stamp = (SELECT * FROM ringfence.stamp_of(class.oid)) AS is_stamped
+        FROM ringfence.tables_matching(resource, subtrees)
+        LEFT JOIN LATERAL (SELECT oid, relnatts, relhassubclass, relrowsecurity FROM pg_class WHERE oid = to_regclass(table_name) OFFSET 0) AS class ON true
+    LOOP
+        CONTINUE WHEN resource !~ listed.pattern;
+        IF listed.is_stamped IS NOT TRUE THEN
+            is_stamped := false;
+            has_new_layout := ringfence.has_new_layout(listed.number) OR has_new_layout;
+        END IF;
+
+        IF cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(listed.family, '/')) THEN
+            families := families || listed.family;
+            relations := relations || listed.relation;
+            stamps := stamps || listed.stamp;
+            may_hide_rows := may_hide_rows IS TRUE OR listed.has_row_security;
+        ELSE
+            inexact_families := inexact_families || listed.family;
+            is_stamped := false;
+        END IF;
+    END LOOP;
+
+    is_exact := families IS NOT NULL;
+    families := coalesce(families, inexact_families);
+    IF NOT is_stamped THEN
+        relations := NULL;
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.has_new_layout(table_number integer) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    layout text;
+BEGIN
+    SELECT * INTO protected FROM ringfence.protected_tables WHERE number = table_number;
+    layout := ringfence.layout_of(to_regclass(protected.table_name), known => protected.layout);
+    IF layout IS NULL THEN
+        PERFORM ringfence.reject_altered(protected.table_name);
+    END IF;
+    IF current_setting('server_version_num')::integer >= 180000 THEN
+        PERFORM ringfence.reject_virtual_key(protected);
+    END IF;
+    RETURN ringfence.is_new_layout(protected.layout, layout);
+END $$;
+
+CREATE FUNCTION ringfence.stamp_tables(resource text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
+    checked record;
+BEGIN
+    FOR checked IN
+        SELECT number, relnatts, (SELECT * FROM ringfence.stamp_of(class.oid)) AS stamp
+        FROM ringfence.tables_matching(resource, subtrees), LATERAL (SELECT * FROM pg_class WHERE oid = to_regclass(table_name) OFFSET 0) AS class
+        WHERE CASE
+            WHEN resource !~ pattern OR relkind <> 'r' OR relhassubclass OR relfilenode <> pg_relation_filenode(class.oid) THEN false
+            WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = class.oid AND tgdeferrable AND NOT tgisinternal) THEN false
+            ELSE has_table_privilege('ringfence.protected_tables', 'UPDATE')
+                AND NOT ringfence.has_new_layout(number) AND NOT ringfence.lacks_columns(ARRAY[family]) END
+    LOOP
+        UPDATE ringfence.protected_tables SET stamp = checked.stamp, stamped_columns = checked.relnatts
+        WHERE number = (SELECT number FROM ringfence.protected_tables WHERE number = checked.number
+            AND (stamp, stamped_columns) IS DISTINCT FROM (checked.stamp, checked.relnatts) FOR UPDATE SKIP LOCKED);
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.find_rows(
+    resource text, needs_count boolean DEFAULT true, OUT numbers integer[], OUT row_count bigint, OUT stored_name text
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
+    protected ringfence.protected_tables;
+    keys text[];
+    families_with_parent text[] := '{}';
+    is_hashed boolean := strpos(resource, '~~') > 0;
+    readings text[];
+    found_rows record;
+BEGIN
+    row_count := 0;
+    FOR protected IN
+        SELECT * FROM ringfence.tables_matching(resource, subtrees) ORDER BY is_parent DESC, number
+    LOOP
+        CONTINUE WHEN NOT protected.is_parent AND protected.family = ANY (families_with_parent);
+        keys := regexp_match(resource, protected.pattern);
+        CONTINUE WHEN keys IS NULL;
+        IF protected.is_parent THEN
+            families_with_parent := families_with_parent || protected.family;
+        END IF;
+
+        numbers := numbers || protected.number;
+        readings := ARRAY[keys];
+        IF cardinality(keys) > 1 AND strpos(array_to_string(keys, ''), '/') > 0 AND NOT is_hashed THEN
+            readings := coalesce(ringfence.split_keys(resource, protected.family), readings);
+        END IF;
+
+        FOREACH keys SLICE 1 IN ARRAY readings LOOP
+            EXECUTE format('SELECT * FROM ringfence.find_%s($1, $2)', protected.number) INTO found_rows
+            USING CASE WHEN needs_count OR is_hashed THEN resource END, keys;
+            IF row_count = 0 THEN
+                stored_name := coalesce(found_rows.stored_name, stored_name);
+            END IF;
+            row_count := row_count + found_rows.row_count;
+        END LOOP;
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.current_period(OUT epoch text, OUT version_base bigint, OUT database_id text, OUT restored_unix_ms bigint)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    floor_of_versions bigint;
+    first_start bigint;
+    stored_start bigint;
+    recovered_unix_ms bigint;
+    rest bigint;
+BEGIN
+    IF pg_is_in_recovery() THEN
+        SELECT version_floor, first_start_unix_ms, last_start_unix_ms, history.database_id, history.restored_unix_ms
+        INTO floor_of_versions, first_start, stored_start, database_id, restored_unix_ms FROM ringfence.history WHERE is_only_row;
+    ELSE
+        SELECT version_floor, first_start_unix_ms, last_start_unix_ms, history.database_id, history.restored_unix_ms,
+            (SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row)
+        INTO floor_of_versions, first_start, stored_start, database_id, restored_unix_ms, recovered_unix_ms FROM ringfence.history WHERE is_only_row;
+        IF recovered_unix_ms IS NULL THEN
+            recovered_unix_ms := ringfence.notice_recovery();
+        END IF;
+    END IF;
+    version_base := 10000000000 + (floor_of_versions + ringfence.last_start(stored_start, recovered_unix_ms) - first_start) * 1024;
+    IF recovered_unix_ms IS NULL THEN
+        RETURN;
+    END IF;
+
+    rest := ('x' || encode(sha256(concat_ws(' ', ringfence.server_start_ms(), recovered_unix_ms, 'ringfence.changes'::regclass::oid,
+        ringfence.database_oid())::bytea), 'hex'))::bit(20)::bigint + coalesce(restored_unix_ms, 0);
+    epoch := concat(to_hex((1::bigint << 43) + greatest(ringfence.server_start_ms(), restored_unix_ms, recovered_unix_ms) + (rest >> 20)),
+        database_id, lpad(to_hex(rest & x'fffff'::bigint), 5, '0'));
+END $$;
+
+CREATE FUNCTION ringfence.parse_positions(
+    header text, own_id text DEFAULT NULL, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    item text COLLATE "C";
+    kind text;
+    value text COLLATE "C";
+    starts_plain boolean;
+    direct_values text[] := '{}';
+BEGIN
+    is_valid := coalesce(octet_length(header), 0) <= 8192;
+    IF NOT is_valid THEN
+        RETURN;
+    END IF;
+    IF own_id IS NULL THEN
+        own_id := (SELECT database_id FROM ringfence.history WHERE is_only_row);
+    END IF;
+
+    general := '{}';
+    FOREACH item IN ARRAY coalesce(string_to_array(header, ','), '{}') LOOP
+        item := btrim(item, E' \t');
+        CONTINUE WHEN item = '';
+        kind := ringfence.position_kind(item);
+        value := substr(item, strpos(item, '=') + 1);
+        starts_plain := coalesce(starts_plain, kind = 'general', false);
+
+        IF kind = 'general' THEN
+            general := general || value;
+        ELSIF kind = 'writer' THEN
+            writer := coalesce(writer, value);
+        ELSIF kind = 'direct' THEN
+            direct_values := direct_values || value;
+            IF ringfence.is_of_database(value, own_id) THEN
+                direct := coalesce(direct, '{}') || jsonb_build_object(split_part(item, '=', 1), least(value, direct->>split_part(item, '=', 1)));
+            END IF;
+        ELSIF kind IS NULL THEN
+            is_valid := false;
+        END IF;
+    END LOOP;
+    is_valid := is_valid AND cardinality(direct_values) <= 64;
+
+    IF (starts_plain AND kind = 'writer') IS NOT TRUE THEN
+        general := general || direct_values;
+    END IF;
+    IF cardinality(general) > 1 THEN
+        general := ARRAY(
+            SELECT min(sent COLLATE "C") FROM (
+                SELECT sent, is_own, bool_or(is_own) OVER () AS has_own FROM unnest(general) AS sent, ringfence.is_of_database(sent, own_id) AS is_own
+            ) AS counted
+            WHERE is_own OR NOT has_own GROUP BY split_part(sent, '.', 1) ORDER BY 1 LIMIT 2);
+    END IF;
+END $$;
+
 CREATE FUNCTION ringfence.position_for(resource text, general text[], direct jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce(direct->>resource, CASE WHEN cardinality(general) = 1 THEN general[1] END)
 $$;
+
+CREATE FUNCTION ringfence.positions_of(
+    header text, resource text, own_id text, OUT known text, OUT direct text, OUT general text, OUT writer text, OUT is_valid boolean
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    pieces text[];
+    sent record;
+BEGIN
+    IF header ~ '^[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*(,[A-Za-z0-9._:@+~/-]+(;[0-9]+)?=[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*)*,writer=[0-9a-f]+$' THEN
+        pieces := string_to_array(header, ',' || resource || '=');
+        general := split_part(header, ',', 1);
+        direct := split_part(pieces[2], ',', 1);
+        known := coalesce(direct, general);
+        writer := split_part(header, ',writer=', 2);
+        is_valid := true;
+        IF pieces[3] IS NULL AND octet_length(writer) = 32 AND (octet_length(header) <= 2400 OR ringfence.fits_limits(header))
+            AND substr(known, 12, 4) = own_id
+            AND ringfence.has_position_lengths(known) AND ringfence.has_position_lengths(general)
+        THEN
+            RETURN;
+        END IF;
+    END IF;
+
+    sent := ringfence.parse_positions(header, own_id);
+    known := ringfence.position_for(resource, sent.general, sent.direct);
+    direct := sent.direct->>resource;
+    general := nullif(array_to_string(sent.general, ','), '');
+    writer := sent.writer;
+    is_valid := sent.is_valid;
+END $$;
+
+CREATE FUNCTION ringfence.has_position_lengths(read_position text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT read_position || '-' LIKE '____________________._____________-%' AND strpos(read_position || '-', '-') = 35
+        AND (octet_length(read_position) = 34 OR read_position ~ '^[^-]*(-[^-]{1,8}){1,8}$')
+$$;
+
+CREATE FUNCTION ringfence.fits_limits(header text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN octet_length(header) <= 8192 AND cardinality(string_to_array(header, '=')) - cardinality(string_to_array(header, ';')) <= 65;
+END $$;
+
+CREATE FUNCTION ringfence.list_tables(max_tables integer) RETURNS oid[] LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
+BEGIN
+    RETURN ARRAY(SELECT oid FROM pg_class AS class WHERE oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
+        AND relnamespace <> 'ringfence'::regnamespace
+        AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = class.oid AND ringfence.is_row_trigger(tgname, tgtype) OFFSET 0) LIMIT max_tables);
+END $$;
+
+CREATE FUNCTION ringfence.table_counts() RETURNS text LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+    list oid[] := ringfence.state('counted_tables');
+BEGIN
+    PERFORM FROM ringfence.history WHERE is_only_row AND xmin = list[2]::text::xid
+        AND NOT EXISTS (SELECT FROM pg_class WHERE oid > list[1] AND relkind = 'r' AND relpersistence <> 't');
+    IF NOT FOUND THEN
+        SELECT ARRAY[(SELECT max(oid) FROM pg_class), xmin::text::oid] || ringfence.list_tables(64) INTO list FROM ringfence.history WHERE is_only_row;
+        PERFORM ringfence.set_state('counted_tables', list::text, outlasts_transaction => true);
+    END IF;
+
+    list := CASE WHEN pg_sequence_last_value('ringfence.counts_all_until') > date_part('epoch', now()) THEN ringfence.list_tables(NULL) ELSE list[3:] END;
+    IF list = '{}' THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(SELECT ARRAY[id::bigint, ringfence.replaced_rows(id)] FROM (SELECT unnest(list)) AS listed (id));
+END $$;
+
+CREATE FUNCTION ringfence.have_counts_risen(counts bigint[]) RETURNS boolean LANGUAGE plpgsql STRICT AS $$
+DECLARE
+    earlier bigint[];
+BEGIN
+    IF cardinality(counts) >= 2 * 64 THEN
+        RETURN true;
+    END IF;
+    FOREACH earlier SLICE 1 IN ARRAY counts LOOP
+        IF ringfence.replaced_rows(earlier[1]::oid) > earlier[2] THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RETURN false;
+END $$;
 
 CREATE FUNCTION ringfence.has_deferrable_triggers() RETURNS boolean
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
@@ -779,7 +1288,9 @@ BEGIN
         IF NOT ringfence.has_deferrable_triggers() THEN
             RETURN;
         END IF;
-    ELSIF NOT EXISTS (SELECT FROM pg_constraint WHERE condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
+    ELSIF NOT EXISTS (SELECT FROM ringfence.written_tables() AS written,
+        LATERAL (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND tgdeferrable LIMIT 1) AS deferrable_trigger)
+    THEN
         RETURN;
     END IF;
 
@@ -838,10 +1349,7 @@ DECLARE
     present jsonb;
     replaced jsonb;
 BEGIN
-    IF shapes IS NULL OR (current_setting('track_counts')::boolean
-        AND ringfence.replaced_rows('pg_class'::regclass) + ringfence.replaced_rows('pg_attribute'::regclass)
-            + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) = 0)
-    THEN
+    IF shapes IS NULL OR NOT ringfence.may_have_altered_tables() THEN
         RETURN;
     END IF;
 
@@ -887,10 +1395,43 @@ BEGIN
             RAISE 'the guard cannot tell how the write changes %, which is not protected; turn track_counts on, or protect or exclude that table',
                 name USING ERRCODE = 'RF500';
         END IF;
+        IF NOT state->'counters' ? written.oid::text AND written.oid <= (ringfence.state('counted_tables')::oid[])[1] THEN
+            PERFORM setval('ringfence.counts_all_until', date_part('epoch', now() + interval '1 day')::bigint);
+            PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
+                'the guard could not tell whether the write updates or deletes rows of %s, which is not protected; retry with the same key', name))));
+        END IF;
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
             'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
             'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));
     END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.may_have_changed_others(known oid[]) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    own_pid integer := pg_backend_pid();
+BEGIN
+    known := known || ARRAY['ringfence.changes'::regclass, 'ringfence.marks'::regclass, 'ringfence.fence_holders'::regclass]::oid[];
+    RETURN ringfence.may_have_altered_tables() OR EXISTS (SELECT FROM pg_lock_status()
+        WHERE CASE WHEN pid = own_pid AND mode = 'RowExclusiveLock' AND relation <> ALL (known)
+            THEN pg_stat_get_xact_tuples_inserted(relation) + ringfence.replaced_rows(relation) > 0 END);
+END $$;
+
+CREATE FUNCTION ringfence.has_written() RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF txid_current_if_assigned() IS NULL THEN
+        RETURN false;
+    ELSIF ringfence.has_changed_subject() THEN
+        RETURN true;
+    END IF;
+    RETURN EXISTS (SELECT FROM ringfence.written_tables());
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
+LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
+BEGIN
+    SELECT sum(weight), count(*) FILTER (WHERE resource = of_resource) INTO version, records
+    FROM ringfence.changes WHERE resource = ANY (families || of_resource);
+    version := coalesce(version, 0) + (ringfence.current_period()).version_base;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.append_change(
@@ -1255,285 +1796,199 @@ BEGIN
     RETURN upper(left(title, 1) COLLATE "C") || substr(title, 2) || caveat;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
-LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (ringfence.run_stages(ringfence.typed_attempt(attempt), attempt->'grant')).verdict;
+END $$;
+
+CREATE FUNCTION ringfence.run_stages(attempt ringfence.attempt, claims jsonb, OUT verdict jsonb, OUT handle text)
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    claims jsonb := attempt->'grant';
-    of_cluster text := claims->>'iss';
-    of_tenant text := claims->>'tenant';
-    of_principal text := claims->>'principal';
-    of_key text := attempt->>'key';
-    of_resource text := attempt->>'resource';
-    is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
-    has_summary boolean := attempt->'summary' = 'true';
-    retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
+    has_options boolean := attempt.options IS NOT NULL;
     superseded_by jsonb;
+    past record;
+    has_failed_over boolean := false;
     now_unix_ms bigint;
-    verdict jsonb;
-    rejection jsonb;
-    protection jsonb;
-    same_key ringfence.operations;
-    other ringfence.operations;
-    past ringfence.history;
+    earlier_attempts integer := 0;
+    entry jsonb;
+    reads ringfence.read_check;
     ignored boolean;
 BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
     END IF;
-    superseded_by := ringfence.see(claims, is_external OR coalesce((attempt->>'alone')::boolean, false));
-    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
-    SELECT * INTO past FROM ringfence.history WHERE is_only_row;
-    IF past.timeline IS NOT NULL AND past.timeline <> ringfence.timeline() THEN
-        PERFORM ringfence.notice_failover();
-        SELECT * INTO past FROM ringfence.history WHERE is_only_row;
-    END IF;
-    now_unix_ms := ringfence.now_of(attempt);
+    superseded_by := ringfence.check_fence(claims, attempt.cluster, attempt.tenant, attempt.lease, attempt.fence,
+        attempt.deadline_ms IS NOT NULL OR (attempt.options->>'alone')::boolean IS TRUE);
+    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(attempt.cluster, attempt.tenant, attempt.principal, attempt.key)) IS NULL;
+
     LOOP
-        SELECT * INTO same_key FROM ringfence.operations
-        WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key FOR UPDATE;
-        IF same_key.key IS NOT NULL THEN
-            verdict := ringfence.earlier(same_key, attempt, retention_ms, now_unix_ms);
-            IF verdict IS NOT NULL THEN
-                RETURN verdict;
-            END IF;
-        ELSIF past.has_several_clusters THEN
-            verdict := ringfence.key_in_other_cluster(attempt, retention_ms, now_unix_ms);
-            IF verdict IS NOT NULL THEN
-                RETURN verdict;
-            END IF;
+        SELECT timeline, failover_unix_ms, has_several_clusters, has_protected_tables, version_floor, repeated_commits,
+            EXISTS (SELECT FROM ringfence.operations
+                WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key) AS has_key,
+            EXISTS (SELECT FROM ringfence.operations WHERE cluster = attempt.cluster AND tenant = attempt.tenant
+                AND resource = attempt.resource AND state IN ('running', 'unknown')) AS has_unresolved
+        INTO past FROM ringfence.history WHERE is_only_row;
+        IF past.timeline <> ringfence.timeline() AND NOT has_failed_over THEN
+            PERFORM ringfence.notice_failover();
+            has_failed_over := true;
+            CONTINUE;
+        END IF;
+        now_unix_ms := ringfence.now_after(attempt.now_unix_ms);
+
+        verdict := NULL;
+        IF past.has_key OR past.has_several_clusters THEN
+            SELECT * INTO verdict, earlier_attempts FROM ringfence.judge_retry(ringfence.document_of(attempt), now_unix_ms, past.has_several_clusters);
+            EXIT WHEN verdict IS NOT NULL;
         END IF;
 
-        verdict := ringfence.cover(attempt);
-        IF verdict->>'verdict' = 'refused' THEN
-            RETURN verdict;
+        entry := ringfence.entry_for(claims->'scopes', attempt.resource);
+        IF has_options OR NOT ringfence.allows_freely(claims, entry, attempt.action) THEN
+            verdict := ringfence.cover(ringfence.document_of(attempt));
+            EXIT WHEN verdict ? 'error';
         END IF;
-        IF superseded_by IS NOT NULL THEN
-            RETURN ringfence.refusal('stale_fence', jsonb_build_object('fence', claims->'fence', 'newer', superseded_by));
-        END IF;
-        IF coalesce(attempt->'leeway_ms', '5000') <> 'null'
-            AND now_unix_ms >= (claims->>'exp')::numeric * 1000 + coalesce((attempt->>'leeway_ms')::bigint, 5000)
+
+        IF superseded_by IS NOT NULL OR now_unix_ms >= (claims->>'exp')::float8 * 1000 + least(attempt.leeway_ms, 0) OR has_options
+            OR has_failed_over OR coalesce((claims->>'iat')::float8, 0) * 1000 < past.failover_unix_ms + 5000
         THEN
-            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease'));
+            verdict := coalesce(ringfence.judge_lease(ringfence.document_of(attempt), superseded_by, now_unix_ms, past.failover_unix_ms IS NOT NULL), verdict);
+            EXIT WHEN verdict ? 'error';
         END IF;
 
-        IF past.failover_unix_ms IS NOT NULL THEN
-            IF NOT EXISTS (SELECT FROM ringfence.fence_holders
-                WHERE fence = (claims->>'fence')::bigint AND cluster = of_cluster AND tenant = of_tenant)
-            THEN
-                RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true));
-            END IF;
+        IF past.has_unresolved OR past.has_several_clusters OR attempt.options->>'business_key' IS NOT NULL THEN
+            verdict := coalesce(ringfence.judge_others(ringfence.document_of(attempt), now_unix_ms, past.has_several_clusters AND earlier_attempts = 0), verdict);
+            EXIT WHEN verdict->>'verdict' <> 'permitted';
         END IF;
 
-        IF past.has_several_clusters AND same_key.key IS NULL THEN
-            rejection := ringfence.resource_in_other_cluster(attempt, now_unix_ms);
-            IF rejection IS NOT NULL THEN
-                RETURN rejection;
-            END IF;
+        IF attempt.key LIKE '%.undo' OR has_options OR attempt.undecided_route = ANY (past.repeated_commits) THEN
+            verdict := coalesce(ringfence.judge_route(ringfence.document_of(attempt), past.repeated_commits), verdict);
+            EXIT WHEN verdict ? 'error';
         END IF;
 
-        IF attempt->>'business_key' IS NOT NULL THEN
-            SELECT * INTO other FROM ringfence.operations
-            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
-                AND action = attempt->>'action' AND business_key = attempt->>'business_key' AND outcome = 'created'
-                AND state <> 'failed' AND (principal, key) <> (of_principal, of_key);
-            IF other.key IS NOT NULL THEN
-                IF other.state IN ('running', 'unknown') THEN
-                    RETURN ringfence.unresolved(other, now_unix_ms);
-                END IF;
-                IF other.principal = ringfence.personal_principal() THEN
-                    RETURN ringfence.repeated_effect(other, now_unix_ms);
-                ELSIF other.account <> attempt->>'account' THEN
-                    RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
-                END IF;
-                verdict := ringfence.told(other, 'reused', 9000000000000000, now_unix_ms);
-                IF verdict->>'verdict' = 'done' THEN
-                    PERFORM ringfence.claim(attempt, 1, NULL, now_unix_ms, other);
-                END IF;
-                RETURN verdict;
-            END IF;
-        END IF;
-
-        IF EXISTS (SELECT FROM ringfence.operations
-            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
-        THEN
-            SELECT * INTO other FROM ringfence.operations
-            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
-                AND state IN ('running', 'unknown') AND without_answer IS NULL AND (principal, key) <> (of_principal, of_key)
-            LIMIT 1;
-            IF other.key IS NOT NULL THEN
-                RETURN ringfence.unresolved(other, now_unix_ms);
-            END IF;
-        END IF;
-
-        IF right(of_key, 5) = '.undo' AND of_key ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$' THEN
-            RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('compensation', true, 'detail',
-                'this key belongs to the compensation of a saga, which is no longer supported; check the resource, '
-                'undo the step with a write under a new key, and resolve the saga'));
-        END IF;
-
-        IF attempt->>'undecided_route' = ANY (past.repeated_commits) THEN
-            RETURN ringfence.lack_of_atomic(attempt->>'undecided_route');
-        END IF;
-
-        IF has_summary THEN
-            IF is_external OR attempt->'compare' IS DISTINCT FROM 'true' OR NOT past.has_protected_tables THEN
-                RAISE 'a summary needs compare and a protected table, and cannot undo an external effect; call ringfence.protect, or remove summary'
-                    USING ERRCODE = 'RF500';
-            END IF;
-            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
-            IF rejection IS NOT NULL THEN
-                RETURN rejection;
-            END IF;
-            verdict := verdict || jsonb_strip_nulls(jsonb_build_object('summary', true, 'approval', attempt #> '{approval,operation}'));
-        ELSIF ringfence.binds_resources(attempt) THEN
-            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
-            IF rejection IS NOT NULL THEN
-                RETURN rejection;
-            END IF;
-            verdict := verdict || jsonb_build_object('needs_approval', true, 'approval', attempt #> '{approval,operation}');
-        ELSIF (verdict->>'needs_approval')::boolean THEN
-            rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
-            IF rejection->>'error' = 'approval_required' AND past.has_protected_tables
-                AND (attempt->'compare' = 'true' OR (is_external AND attempt->'check_positions' = 'true'))
-            THEN
-                protection := ringfence.compare_reads(attempt);
-                IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
-                    RETURN protection;
-                END IF;
-            END IF;
-            IF rejection IS NOT NULL THEN
-                RETURN rejection;
-            END IF;
-            verdict := verdict || jsonb_build_object('approval', attempt->'approval'->'operation');
+        IF verdict IS NOT NULL THEN
+            verdict := ringfence.judge_approval(ringfence.document_of(attempt), verdict, now_unix_ms, past.has_protected_tables);
+            EXIT WHEN verdict ? 'error';
         END IF;
 
         IF past.has_protected_tables THEN
-            protection := CASE WHEN has_summary AND attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)
-                THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
-            IF protection->>'verdict' = 'refused' THEN
-                IF same_key.key IS NOT NULL AND protection ? 'detail' THEN
-                    protection := protection || jsonb_build_object('detail', (protection->>'detail')
-                        || '. An earlier request with this key may have had its effect, so keep the key when you send it again');
-                END IF;
-                RETURN protection;
+            reads := CASE WHEN has_options OR claims @> '{"scopes": [{"m": "s"}]}' THEN ringfence.judge_reads(attempt, earlier_attempts > 0)
+                ELSE ringfence.compare_reads(attempt) END;
+            IF reads.rejection IS NOT NULL THEN
+                verdict := reads.rejection;
+                EXIT;
             END IF;
-            IF is_external AND attempt @> '{"compare": true, "grant": {"judges_rows": true}}' THEN
-                rejection := ringfence.check_rules_before_effect(attempt, protection);
-                IF rejection IS NOT NULL THEN
-                    RETURN rejection;
-                END IF;
-            END IF;
-            verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection
-                ELSE protection - '{protected, version, subject, families, sum}'::text[] END;
         END IF;
 
-        verdict := verdict || jsonb_build_object('begun', coalesce(same_key.begun, 0) + 1,
-            'deadline_unix_ms', now_unix_ms + (attempt->>'deadline_ms')::bigint);
-        IF past.version_floor > 0 THEN
-            verdict := verdict || jsonb_build_object('version_floor', past.version_floor);
+        IF NOT attempt.is_deferred THEN
+            CONTINUE WHEN NOT ringfence.claim(ringfence.document_of(attempt), earlier_attempts + 1,
+                jsonb_build_object('approval', verdict->'approval', 'deadline_unix_ms', now_unix_ms + attempt.deadline_ms), now_unix_ms);
         END IF;
-        IF (CASE WHEN attempt ? 'record_deferred' THEN true
-            ELSE ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) END)
-        THEN
-            ignored := ringfence.set_state('admitted',
-                concat_ws(E'\n', ringfence.state('admitted'), of_resource)) IS NULL;
-            IF past.has_protected_tables THEN
-                ignored := ringfence.resume(attempt, protection);
-            END IF;
-            IF has_summary THEN
-                PERFORM ringfence.begin_summary(verdict->'needs_approval' = 'true');
-            END IF;
-            RETURN verdict;
-        END IF;
+        handle := ringfence.permit(attempt, claims, entry, verdict, reads, past.has_protected_tables,
+            earlier_attempts + 1, now_unix_ms + attempt.deadline_ms, past.version_floor);
+        verdict := ringfence.verdict_of(handle);
+        RETURN;
     END LOOP;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.enter(attempt jsonb, spelling text, version bigint DEFAULT NULL) RETURNS jsonb
-LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+CREATE FUNCTION ringfence.permit(
+    attempt ringfence.attempt, claims jsonb, entry jsonb, further jsonb, reads ringfence.read_check, is_tracked boolean, begun integer,
+    deadline_unix_ms bigint, version_floor bigint
+) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-    of_cluster text := attempt #>> '{grant,iss}';
-    of_tenant text := attempt #>> '{grant,tenant}';
-    of_resource text := attempt->>'resource';
-    enclosing text := ringfence.state('deferred');
-    deferral jsonb := CASE WHEN enclosing IS NULL AND coalesce(attempt->>'deadline_ms', attempt->>'business_key', attempt->>'approval') IS NULL
-        THEN '{"record_deferred": true}'::jsonb ELSE '{}' END;
-    verdict jsonb;
-    highest bigint;
+    verdict text := concat('{"verdict": "permitted", "needs_approval": false, "scope": ', entry->'s', ', "mode": "', entry->>'m', '", "begun": ', begun,
+        ', "deadline_unix_ms": ' || coalesce(deadline_unix_ms::text, 'null') || CASE WHEN attempt.is_deferred THEN ', "record_deferred": true' ELSE '' END,
+        ', "version_floor": ' || nullif(version_floor, 0)::text, CASE WHEN is_tracked THEN ', ' || ringfence.members_text(reads) END, '}');
+    handle text;
     ignored boolean;
 BEGIN
-    IF enclosing = concat_ws(' ', of_cluster, of_tenant, of_resource) THEN
-        RETURN ringfence.refusal('operation_in_progress', '{"left_ms": null}');
+    IF further IS NOT NULL THEN
+        verdict := verdict::jsonb || further;
     END IF;
-    verdict := ringfence.judge(jsonb_set(attempt, '{grant}', ringfence.expand_grant(attempt->'grant')) || deferral);
-    IF verdict->>'verdict' <> 'permitted' THEN
-        RETURN verdict;
+    handle := ringfence.handle_of(attempt, verdict);
+    ignored := ringfence.set_state('admitted', coalesce(ringfence.state('admitted') || E'\n', '') || attempt.resource) IS NULL;
+    IF NOT is_tracked THEN
+        RETURN handle;
     END IF;
-    ignored := pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', of_tenant, spelling), 0)) IS NULL;
-    IF spelling <> of_resource THEN
-        ignored := pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', of_tenant, of_resource), 0)) IS NULL;
+
+    ignored := ringfence.open_write(attempt, claims, handle, reads.subject, reads.writer, reads.plain);
+    IF further ? 'summary' THEN
+        PERFORM ringfence.begin_summary(further->'needs_approval' = 'true');
     END IF;
-    IF deferral <> '{}' THEN
+    IF attempt.compare IS NOT TRUE THEN
+        RETURN ringfence.handle_of(attempt, (verdict::jsonb - '{protected, version, subject, families, sum}'::text[])::text);
+    END IF;
+    RETURN handle;
+END $$;
+
+CREATE FUNCTION ringfence.enter_write(
+    attempt ringfence.attempt, claims jsonb, spelling text, version bigint, OUT verdict jsonb, OUT handle text
+) LANGUAGE plpgsql AS $$
+DECLARE
+    own_name text := attempt.cluster || ' ' || attempt.tenant || ' ' || attempt.resource;
+    lock_prefix text := 'ringfence.resource ' || attempt.tenant || ' ';
+    judged record;
+    ignored boolean;
+BEGIN
+    IF ringfence.state('deferred') = own_name THEN
+        verdict := ringfence.refusal('operation_in_progress', '{"left_ms": null}');
+    ELSE
+        judged := ringfence.run_stages(attempt, claims);
+        verdict := judged.verdict;
+        handle := judged.handle;
+    END IF;
+    IF handle IS NULL THEN
+        handle := ringfence.handle_of(attempt, (verdict - '{headers, body}'::text[])::text);
+        RETURN;
+    END IF;
+
+    ignored := pg_advisory_xact_lock(hashtextextended(lock_prefix || spelling, 0)) IS NULL;
+    IF spelling <> attempt.resource THEN
+        ignored := pg_advisory_xact_lock(hashtextextended(lock_prefix || attempt.resource, 0)) IS NULL;
+    END IF;
+    IF attempt.is_deferred THEN
         EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
-        ignored := ringfence.set_state('deferred', concat_ws(' ', of_cluster, of_tenant, of_resource)) IS NULL;
+        ignored := ringfence.set_state('deferred', own_name) IS NULL;
     END IF;
-    IF version IS NULL OR verdict ? 'protected' THEN
-        RETURN verdict || deferral;
-    END IF;
-    SELECT changed_to INTO highest FROM ringfence.operations
-    WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND changed_fields IS NOT NULL
-    ORDER BY changed_to DESC LIMIT 1;
-    RETURN verdict || deferral || jsonb_build_object('is_latest', NOT FOUND OR coalesce(highest <= version, false));
-END $$;
-
-CREATE OR REPLACE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
-    depth integer := 0;
-    writer text := verdict->>'writer';
-    lock_timeout_ms text := ringfence.set_state('lock_timeout', ringfence.yield_timeout_ms());
-    ignored boolean;
-BEGIN
-    IF ringfence.open_key() <> attempt->>'key' THEN
-        IF ringfence.has_summary() AND attempt->'summary' IS DISTINCT FROM 'true' THEN
-            PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
-                'a route with `summary` makes a write to %s, whose route has not promised that a rollback undoes it; '
-                'ask the service''s owner to declare both alike', attempt->>'resource'))));
+    IF version IS NOT NULL THEN
+        IF NOT verdict ? 'protected' THEN
+            verdict := verdict || jsonb_build_object('is_latest', ringfence.is_latest(attempt, version));
         END IF;
-        depth := ringfence.write_depth() + 1;
-        state := state || jsonb_build_object('outer', ringfence.saved_write());
-        writer := coalesce(ringfence.writer(), writer);
-    ELSIF ringfence.has_notes() THEN
-        PERFORM ringfence.check_changes();
     END IF;
-
-    IF attempt->'check_tables' = 'true' THEN
-        state := state || jsonb_build_object('counters', ringfence.table_counters(), 'shapes', ringfence.remember_shapes());
-    END IF;
-
-    ignored := ringfence.set_state('has_rules', CASE WHEN ringfence.row_rules(attempt) IS NULL THEN '' ELSE 'on' END) IS NULL;
-    ignored := concat(ringfence.set_state('write', state::text), ringfence.set_state('depth', depth::text),
-        ringfence.set_state('subject', coalesce(verdict->>'subject', attempt->>'resource')),
-        ringfence.set_state('subject_state', ''), ringfence.set_state('subject_rows', '{}'),
-        ringfence.set_state('run', attempt #>> '{grant,sub}'),
-        ringfence.set_state('open_key', attempt->>'key'), ringfence.set_state('writer', coalesce(writer, '')),
-        ringfence.set_state('summary', ''), ringfence.set_state('checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END)) IS NULL;
-
-    IF verdict->'protected' = 'true' OR ringfence.checks_positions(attempt) THEN
-        ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
-    END IF;
-    RETURN true;
 END $$;
 
-CREATE FUNCTION ringfence.attempt_of(handle text, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+CREATE FUNCTION ringfence.is_latest(attempt ringfence.attempt, version bigint) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    parts jsonb := handle;
+    highest bigint;
 BEGIN
-    RETURN (parts->'attempt') || jsonb_strip_nulls(jsonb_build_object('deadline_unix_ms', parts #> '{verdict,deadline_unix_ms}', 'now_unix_ms', now_unix_ms));
+    SELECT changed_to INTO highest FROM ringfence.operations
+    WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND resource = attempt.resource AND changed_fields IS NOT NULL
+    ORDER BY changed_to DESC LIMIT 1;
+    RETURN NOT FOUND OR coalesce(highest <= version, false);
 END $$;
 
-CREATE FUNCTION ringfence.verdict_of(handle text) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$ SELECT handle::jsonb->'verdict' $$;
+CREATE OR REPLACE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    admitted ringfence.plain_subject := ringfence.state('plain_subject')::ringfence.plain_subject;
+BEGIN
+    IF ringfence.open_key() IS NULL THEN
+        RETURN;
+    END IF;
+    IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(nullif(ringfence.state('counts'), '{}')::bigint[]) THEN
+        PERFORM ringfence.check_tables(ringfence.current_write());
+    END IF;
 
-CREATE OR REPLACE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+    IF NOT (ringfence.has_changed_subject() OR ringfence.has_notes()) THEN
+        RETURN;
+    END IF;
+    IF admitted.version IS NOT NULL THEN
+        IF ringfence.undisturbed_items(admitted) IS NOT NULL THEN
+            RETURN;
+        END IF;
+        PERFORM ringfence.note_plain_updates();
+    END IF;
+    PERFORM ringfence.check_notes_so_far();
+END $$;
+
+CREATE FUNCTION ringfence.check_notes_so_far() RETURNS void LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     state jsonb;
     noted ringfence.noted_resource[];
@@ -1545,15 +2000,6 @@ DECLARE
     checks integer := ringfence.early_checks() + 1;
     ignored boolean;
 BEGIN
-    IF ringfence.open_key() IS NOT NULL THEN
-        ignored := ringfence.check_tables(ringfence.current_write()) IS NULL;
-    END IF;
-
-    IF ringfence.open_key() IS NULL
-        OR NOT (ringfence.has_changed_subject() OR ringfence.has_notes())
-    THEN
-        RETURN;
-    END IF;
     state := ringfence.current_write();
     noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
     FOREACH item IN ARRAY noted LOOP
@@ -1642,7 +2088,7 @@ DECLARE
     result jsonb;
     weight integer := ringfence.earlier_weight();
 BEGIN
-    IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+    IF NOT ringfence.has_written() THEN
         RETURN NULL;
     END IF;
     PERFORM ringfence.run_deferred();
@@ -1753,7 +2199,7 @@ END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    IF NOT ringfence.is_guarded() AND EXISTS (SELECT FROM ringfence.written_tables()) THEN
+    IF NOT ringfence.is_guarded() AND ringfence.has_written() THEN
         PERFORM ringfence.recheck(attempt);
     END IF;
     PERFORM FROM ringfence.operations
@@ -1772,6 +2218,75 @@ $$;
 CREATE FUNCTION ringfence.claimed_key(message ringfence.outbox, until_unix_ms bigint) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN message.topic = 'ringfence/receipts' THEN split_part(message.key, ' ', 1) || coalesce(' ' || until_unix_ms::text, '') ELSE message.key END
 $$;
+
+CREATE FUNCTION ringfence.open_write(
+    attempt ringfence.attempt, claims jsonb, handle text, subject text, writer text, plain ringfence.plain_subject
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    checks_positions boolean := attempt.check_positions IS NOT NULL AND attempt.deadline_ms IS NULL;
+    is_plain boolean := plain.version IS NOT NULL AND attempt.is_deferred;
+    depth text := '0';
+    outer_write jsonb;
+    lock_timeout_ms text := ringfence.set_state('lock_timeout', ringfence.yield_timeout_ms());
+    ignored boolean;
+BEGIN
+    IF ringfence.is_guarded() THEN
+        is_plain := false;
+        outer_write := ringfence.suspend_write(attempt);
+        IF outer_write IS NOT NULL THEN
+            depth := (outer_write->>'depth')::integer + 1;
+            writer := coalesce(nullif(outer_write->>'writer', ''), writer);
+        END IF;
+    END IF;
+
+    IF claims ?| '{judges_rows, deletions}' THEN
+        IF claims @> '{"judges_rows": true}' OR ringfence.row_rules(ringfence.document_of(attempt)) IS NOT NULL THEN
+            ignored := ringfence.set_state('has_rules', 'on') IS NULL;
+            is_plain := is_plain AND NOT ringfence.may_hold_edit(claims->'rules', attempt.resource);
+        END IF;
+    END IF;
+    IF attempt.check_tables THEN
+        ignored := ringfence.set_state('counts', ringfence.table_counts()) || ringfence.set_state('shapes', ringfence.remember_shapes()::text) IS NULL;
+    END IF;
+
+    ignored := num_nulls(ringfence.set_state('handle', handle), ringfence.set_state('depth', depth), ringfence.set_state('open_key', attempt.key),
+        ringfence.set_state('subject', coalesce(subject, attempt.resource)), ringfence.set_state('run', attempt.run),
+        ringfence.set_state('writer', coalesce(writer, '')), CASE WHEN checks_positions THEN ringfence.set_state('checks_positions', 'on') END,
+        CASE WHEN is_plain THEN ringfence.set_state('plain_subject', plain::text) END,
+        CASE WHEN checks_positions OR subject IS NOT NULL THEN set_config('lock_timeout', lock_timeout_ms, true) END) IS NULL;
+    IF outer_write IS NOT NULL THEN
+        PERFORM ringfence.set_state('write', (ringfence.current_write() || jsonb_build_object('outer', outer_write))::text);
+    END IF;
+    RETURN true;
+END $$;
+
+CREATE FUNCTION ringfence.suspend_write(attempt ringfence.attempt) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    outer_write jsonb;
+BEGIN
+    PERFORM ringfence.note_plain_updates() WHERE ringfence.state('plain_subject') IS NOT NULL;
+    IF ringfence.open_key() <> attempt.key THEN
+        IF ringfence.has_summary() AND attempt.options->'summary' IS DISTINCT FROM 'true' THEN
+            PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+                'a route with `summary` makes a write to %s, whose route has not promised that a rollback undoes it; '
+                'ask the service''s owner to declare both alike', attempt.resource))));
+        END IF;
+        PERFORM ringfence.current_write();
+        outer_write := ringfence.saved_write();
+    ELSIF ringfence.has_notes() THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    PERFORM ringfence.set_state(name, '') FROM jsonb_object_keys(ringfence.saved_write()) AS name;
+    RETURN outer_write;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    typed ringfence.attempt := ringfence.typed_attempt(attempt);
+BEGIN
+    RETURN ringfence.open_write(typed, attempt->'grant', ringfence.handle_of(typed, coalesce(verdict, 'null')::text), verdict->>'subject',
+        verdict->>'writer', NULL);
+END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.finish(
     attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
@@ -1819,8 +2334,6 @@ CREATE FUNCTION ringfence.complete(
     attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb,
     of_reference text DEFAULT NULL
 ) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    ignored boolean;
 BEGIN
     IF ringfence.is_continued(attempt) THEN
         RETURN ringfence.finish(attempt, of_status, of_headers, of_body, of_state, of_reference, made => made, fields => fields);
@@ -1828,24 +2341,21 @@ BEGIN
     IF ringfence.is_open(attempt) THEN
         PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
     END IF;
-    ignored := ringfence.insert_record(attempt, of_status, of_headers, of_body, of_state, made, fields, of_reference);
-    RETURN ringfence.abandon();
+    RETURN ringfence.insert_record(ringfence.typed_attempt(attempt), of_status, of_headers, of_body, of_state, made, fields, of_reference);
 END $$;
 
 CREATE FUNCTION ringfence.insert_record(
-    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb,
-    of_reference text DEFAULT NULL
+    attempt ringfence.attempt, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb, of_reference text
 ) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    claims jsonb := attempt->'grant';
+    now_unix_ms bigint := ringfence.now_after(attempt.now_unix_ms);
 BEGIN
     INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
         headers, body, without_answer, ended_unix_ms, changed_to, changed_fields, account, reference)
-    VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint', attempt->>'resource',
-        attempt->>'action', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, of_state, of_status, of_headers, of_body,
-        CASE WHEN of_status IS NULL THEN 'too_large' END, ringfence.now_of(attempt), made, CASE WHEN made IS NOT NULL THEN fields END,
-        attempt->>'account', of_reference);
-    RETURN true;
+    VALUES (attempt.cluster, attempt.tenant, attempt.principal, attempt.key, attempt.fingerprint, attempt.resource, attempt.action, attempt.run,
+        attempt.lease, attempt.fence, of_state, of_status, of_headers, of_body, CASE WHEN of_status IS NULL THEN 'too_large' END, now_unix_ms,
+        made, CASE WHEN made IS NOT NULL THEN fields END, attempt.account, of_reference);
+    RETURN ringfence.abandon();
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.abandon() RETURNS boolean LANGUAGE plpgsql AS $$
@@ -1859,11 +2369,9 @@ BEGIN
             RAISE 'the transaction that admitted the write has ended' USING ERRCODE = 'RF500';
         END IF;
     END;
-    IF ringfence.open_key() IS NOT NULL AND split_part(ringfence.state('deferred'), ' ', 3) = (CASE
-        WHEN ringfence.has_summary() THEN ringfence.current_write() #>> '{attempt,resource}'
-        ELSE ringfence.subject() END)
-    THEN
-        PERFORM ringfence.end_write();
+    IF ringfence.open_key() IS NOT NULL THEN
+        PERFORM ringfence.end_write() WHERE split_part(ringfence.state('deferred'), ' ', 3)
+            = CASE WHEN ringfence.has_summary() THEN ringfence.current_write() #>> '{attempt,resource}' ELSE ringfence.subject() END;
     END IF;
     RETURN ringfence.set_state('deferred', '') = '';
 END $$;
@@ -1929,140 +2437,267 @@ BEGIN
     END IF;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.compare_version(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.may_hold_edit(rules jsonb, resource text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
-    resource text := attempt->>'resource';
-    expected jsonb := nullif(attempt->'expected_versions', 'null');
-    tables record := ringfence.tables_of(resource);
-    subject text := resource;
-    is_found boolean := true;
-    own_timeout text;
-    total record;
+    rule jsonb;
+BEGIN
+    FOR place IN 0..coalesce(jsonb_array_length(rules), 0) - 1 LOOP
+        rule := rules->place;
+        IF rule->'apr' = 'true' AND starts_with(resource || '/', split_part(coalesce(rule->>'p', rule->>'s'), '*', 1)) THEN
+            IF ringfence.matches_action(rule, 'edit') THEN
+                RETURN true;
+            END IF;
+        END IF;
+    END LOOP;
+    RETURN false;
+END $$;
+
+CREATE FUNCTION ringfence.undisturbed_items(admitted ringfence.plain_subject) RETURNS text[] LANGUAGE plpgsql AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+    names text[] := admitted.families || ringfence.subject();
+    relation oid;
+    place integer := 0;
+    total bigint;
+    items text[];
+    restored bigint;
+    stamp bigint;
+BEGIN
+    FOREACH relation IN ARRAY admitted.relations LOOP
+        place := place + 1;
+        SELECT * INTO stamp FROM ringfence.stamp_of(relation);
+        IF stamp IS DISTINCT FROM admitted.stamps[place] THEN
+            RETURN NULL;
+        END IF;
+    END LOOP;
+
+    SELECT sum(weight), min(changed) FILTER (WHERE transaction_id = own_id AND run IS NOT NULL),
+        (SELECT restored_unix_ms FROM ringfence.history WHERE is_only_row)
+    INTO total, items, restored FROM ringfence.changes WHERE resource = ANY (names);
+    RETURN CASE WHEN total = admitted.weight + 1 AND restored IS NOT DISTINCT FROM admitted.restored_unix_ms THEN items END;
+END $$;
+
+CREATE FUNCTION ringfence.note_plain_updates() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.set_state('plain_subject', '');
+    PERFORM ringfence.record_change(number::integer, 'UPDATE', ringfence.subject(), 0, is_only_noted => true)
+    FROM jsonb_object_keys(ringfence.subject_rows()) AS number;
+END $$;
+
+CREATE FUNCTION ringfence.settle_plain(of_key text) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    admitted ringfence.plain_subject := ringfence.state('plain_subject')::ringfence.plain_subject;
+    subject text := ringfence.subject();
+    items text[];
     version bigint;
-    rejection jsonb;
+    ignored boolean;
+BEGIN
+    IF admitted.version IS NULL OR ringfence.open_key() IS DISTINCT FROM of_key OR NOT ringfence.has_changed_subject() THEN
+        RETURN NULL;
+    END IF;
+
+    ignored := pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0)) IS NULL;
+    items := ringfence.undisturbed_items(admitted);
+    IF (cardinality(items) <= 128 AND ringfence.fits_receipt(subject)) IS NOT TRUE THEN
+        RETURN NULL;
+    END IF;
+    IF ringfence.may_have_changed_others(admitted.relations) THEN
+        IF ringfence.has_deferrable_triggers() THEN
+            RETURN NULL;
+        END IF;
+        PERFORM ringfence.check_tables(ringfence.current_write());
+    END IF;
+
+    ignored := ringfence.set_state('plain_subject', ringfence.set_state('open_key', '')) IS NULL;
+    version := admitted.version + 1;
+    RETURN jsonb_build_object('protected', true, 'version', version, 'unchanged', false, 'changed', '["' || subject || '"]',
+        'written', jsonb_build_object('writer', ringfence.writer(), 'transaction', admitted.epoch || '.' || to_hex(txid_current()),
+            'changes', ARRAY[ringfence.describe_items(items)
+                || jsonb_build_object('resource', subject, 'kind', 'edited', 'replaced_version', admitted.version::text, 'version', version::text)]));
+END $$;
+
+CREATE FUNCTION ringfence.compare_version(attempt ringfence.attempt, version_base bigint, seen txid_snapshot, of_writer uuid)
+RETURNS ringfence.admitted_resource LANGUAGE plpgsql AS $$
+DECLARE
+    of_resource text := attempt.resource;
+    expected jsonb := attempt.expected_versions;
+    tables record := ringfence.tables_of(of_resource);
+    names text[] := tables.families || of_resource;
+    result ringfence.admitted_resource;
+    total bigint;
+    records bigint;
+    may_conflict boolean;
+    is_found boolean;
+    own_timeout text;
     ignored boolean;
 BEGIN
     IF tables.families IS NULL THEN
-        RETURN '{"tracked": true}';
+        RETURN result;
     END IF;
-    IF tables.has_new_layout THEN
-        PERFORM ringfence.notice_layouts();
+    IF tables.relations IS NULL THEN
+        PERFORM ringfence.notice_layouts() WHERE tables.has_new_layout;
+        PERFORM ringfence.stamp_tables(of_resource) WHERE tables.is_exact;
     END IF;
 
-    ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) IS NULL;
-    total := ringfence.sum_changes(resource, tables.families);
-    IF total.records = 0 OR NOT coalesce(expected ? total.version::text, false) THEN
+    ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || of_resource, 0)) IS NULL;
+    SELECT sum(weight), count(*) FILTER (WHERE resource = of_resource),
+        bool_or((txid_visible_in_snapshot(transaction_id, seen) OR (resource = of_resource AND writer = of_writer)) IS NOT TRUE)
+    INTO total, records, may_conflict FROM ringfence.changes WHERE resource = ANY (names);
+    total := version_base + coalesce(total, 0);
+    result := (NULL, of_resource, tables.families, total, total, may_conflict, tables.relations, tables.stamps)::ringfence.admitted_resource;
+
+    IF expected IS NOT NULL THEN
+        is_found := records > 0 AND expected ? total::text;
+    ELSIF NOT tables.may_hide_rows AND attempt.deadline_ms IS NULL THEN
+        is_found := strpos(attempt.positions, ',' || of_resource || ';' || total::text || '=') > 0;
+    END IF;
+    IF is_found IS NOT TRUE THEN
         own_timeout := current_setting('lock_timeout');
         ignored := set_config('lock_timeout', ringfence.yield_timeout_ms(), true) IS NULL;
-        SELECT stored_name, row_count > 0 INTO subject, is_found FROM ringfence.find_rows(resource, needs_count => false);
+        SELECT stored_name, row_count > 0 INTO result.subject, is_found FROM ringfence.find_rows(of_resource, needs_count => false);
         ignored := set_config('lock_timeout', own_timeout, true) IS NULL;
-    END IF;
-    IF NOT is_found AND total.records = 0 AND NOT tables.is_exact THEN
-        RETURN '{"tracked": true}';
-    END IF;
-
-    IF subject <> resource THEN
-        ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0)) IS NULL;
-        rejection := ringfence.lack_of_cover(attempt, subject);
-        IF rejection IS NOT NULL AND (is_found OR expected->>0 IS NOT NULL) THEN
-            RETURN rejection;
-        ELSIF rejection IS NOT NULL THEN
-            subject := resource;
+        IF NOT is_found AND records = 0 AND NOT tables.is_exact THEN
+            RETURN NULL;
         END IF;
-        total := ringfence.sum_changes(subject, tables.families);
     END IF;
 
-    version := CASE WHEN is_found OR (subject IS NOT NULL AND expected->>0 IS NOT NULL) THEN total.version END;
-    IF attempt->'compare' = 'true' AND NOT (CASE WHEN version IS NULL THEN expected = '[]' ELSE expected ? version::text END) THEN
-        RETURN ringfence.stale_version(resource, version, attempt);
+    IF result.subject <> of_resource THEN
+        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || result.subject, 0));
+        result.rejection := ringfence.lack_of_cover(ringfence.document_of(attempt), result.subject);
+        IF result.rejection IS NOT NULL AND (is_found OR expected->>0 IS NOT NULL) THEN
+            RETURN result;
+        ELSIF result.rejection IS NOT NULL THEN
+            result.rejection := NULL;
+            result.subject := of_resource;
+        END IF;
+        SELECT total.version, total.records, true, NULL INTO result.sum, records, result.may_conflict, result.relations
+        FROM ringfence.sum_changes(result.subject, tables.families) AS total;
     END IF;
-    subject := coalesce(subject, resource);
-    IF total.records > 16 AND attempt->>'positions' IS NULL AND ringfence.writer() IS NULL THEN
-        PERFORM ringfence.compact(subject, independent => is_independent) FROM ringfence.changes
-        WHERE changes.resource = subject GROUP BY is_independent HAVING count(*) > 8;
+
+    IF is_found THEN
+        result.version := result.sum;
+    ELSE
+        result.version := CASE WHEN result.subject IS NOT NULL AND expected->>0 IS NOT NULL THEN result.sum END;
+        result.subject := coalesce(result.subject, of_resource);
     END IF;
-    RETURN jsonb_build_object('tracked', true, 'protected', true, 'version', version, 'subject', subject, 'families', tables.families,
-        'sum', total.version);
+    IF expected IS NOT NULL THEN
+        IF attempt.compare AND NOT (CASE WHEN result.version IS NULL THEN expected = '[]' ELSE expected ? result.version::text END) THEN
+            result.rejection := ringfence.stale_version(of_resource, result.version, ringfence.document_of(attempt));
+            RETURN result;
+        END IF;
+    END IF;
+
+    IF records > 16 AND attempt.positions IS NULL THEN
+        PERFORM ringfence.compact(result.subject, independent => is_independent) FROM ringfence.changes
+        WHERE ringfence.writer() IS NULL AND resource = result.subject GROUP BY is_independent HAVING count(*) > 8;
+    END IF;
+    RETURN result;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.compare_reads(attempt ringfence.attempt) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
 DECLARE
-    is_checked boolean := coalesce(attempt->>'check_positions', 'false') <> 'false';
-    is_effect boolean := is_checked AND attempt->>'deadline_ms' IS NOT NULL;
-    verdict jsonb;
-    subject text;
+    is_checked boolean := attempt.check_positions IS NOT NULL;
+    is_effect boolean := is_checked AND attempt.deadline_ms IS NOT NULL;
+    period record;
     sent record;
-    own ringfence.written_resource[];
-    is_outdated boolean;
-    database_id text;
-    restored_unix_ms bigint;
-    rejection jsonb;
-    ignored boolean;
+    seen txid_snapshot;
+    own ringfence.admitted_resource;
+    result ringfence.read_check;
 BEGIN
     IF is_effect THEN
-        PERFORM ringfence.wait_for_rows(attempt);
+        PERFORM ringfence.wait_for_rows(ringfence.document_of(attempt));
     END IF;
-    verdict := ringfence.compare_version(attempt);
-    subject := verdict->>'subject';
-    IF verdict->>'verdict' = 'refused' THEN
-        RETURN verdict;
+    period := ringfence.current_period();
+    sent := ringfence.positions_of(attempt.positions, attempt.resource, period.database_id);
+    seen := ringfence.snapshot_of(sent.known, period.epoch);
+    own := ringfence.compare_version(attempt, period.version_base, seen, sent.writer::uuid);
+    result := (own.rejection, own.subject, own.families, own.version, own.sum, NULL, NULL, NULL)::ringfence.read_check;
+    IF own.rejection IS NOT NULL THEN
+        RETURN result;
     END IF;
 
-    IF is_effect AND attempt->'compare' IS DISTINCT FROM 'true' THEN
-        is_checked := subject IS NOT NULL AND attempt->>'positions' IS NOT NULL;
-        IF NOT is_checked AND verdict->>'version' IS NOT NULL THEN
+    IF is_effect AND attempt.compare IS NOT TRUE THEN
+        is_checked := own.subject IS NOT NULL AND attempt.positions IS NOT NULL;
+        IF NOT is_checked AND own.version IS NOT NULL THEN
             RAISE 'an external effect on the protected resource % cannot be checked, because the service returns no read positions; '
-                'declare the route `protected`, or set `positions` to false if the effect depends on no read', subject USING ERRCODE = 'RF500';
+                'declare the route `protected`, or set `positions` to false if the effect depends on no read', own.subject USING ERRCODE = 'RF500';
         END IF;
     END IF;
-    IF attempt->>'positions' IS NULL AND NOT is_checked THEN
-        RETURN coalesce(ringfence.check_shared(attempt, is_admitted => false), verdict);
-    END IF;
-    sent := ringfence.parse_positions(attempt->>'positions');
-    SELECT history.database_id, history.restored_unix_ms INTO database_id, restored_unix_ms FROM ringfence.history WHERE is_only_row;
 
     IF is_checked THEN
-        IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
-            RAISE 'check_positions needs compare, and an external effect cannot disregard independent columns' USING ERRCODE = 'RF500';
-        END IF;
-        IF NOT sent.is_valid THEN
-            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
-                '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'));
-        END IF;
-        IF subject IS NULL AND attempt #>> '{expected_versions,0}' IS NOT NULL THEN
-            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
-                format('%s has no version; remove `If-Match`, and send `Ringfence-Read-Position`', attempt->>'resource')));
-        END IF;
-
-        attempt := ringfence.with_match(attempt, verdict, is_admitted => false);
-        IF verdict->>'version' IS NOT NULL AND attempt->>'check_positions' = 'direct' AND sent.direct->>subject IS NULL
-            AND NOT (attempt ? 'matched' AND sent.general = '{}')
+        IF (attempt.is_deferred AND attempt.compare AND sent.is_valid AND seen IS NOT NULL AND own.version IS NOT NULL AND NOT own.may_conflict
+            AND strpos(attempt.positions, ';0=') = 0 AND (sent.direct IS NOT NULL OR attempt.check_positions <> 'direct')) IS NOT TRUE
         THEN
-            RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
+            result.rejection := ringfence.lack_of_own_read(ringfence.document_of(attempt), ringfence.members_of(result), is_effect);
         END IF;
-        is_outdated := strpos(',' || translate(attempt->>'positions', E' \t', ''), ',' || subject || ';0=') > 0;
-        IF is_outdated OR (CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) THEN
-            FOR place IN 0..jsonb_array_length(verdict->'families') - 1 LOOP
-                own := own || (subject, verdict->'families'->>place, verdict->>'version' IS NULL, false)::ringfence.written_resource;
-            END LOOP;
-            ignored := ringfence.set_state('subject_read', ARRAY[attempt->>'positions', subject,
-                ringfence.snapshot_of(ringfence.position_for(subject, sent.general, sent.direct), ringfence.epoch())::text,
-                sent.writer, restored_unix_ms::text]::text) IS NULL;
-            rejection := ringfence.lack_of_read(CASE WHEN is_outdated
-                THEN jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))))
-                ELSE attempt END, own);
+        IF own.relations IS NOT NULL AND own.version IS NOT NULL AND attempt.action <> 'create' THEN
+            result.plain := (own.families, own.relations, own.stamps, own.sum - period.version_base, own.version, period.epoch,
+                period.restored_unix_ms)::ringfence.plain_subject;
         END IF;
+    ELSIF attempt.positions IS NULL THEN
+        RETURN result;
     END IF;
 
-    rejection := coalesce(rejection, ringfence.check_shared(attempt, is_admitted => false));
-
-    IF NOT ringfence.is_of_database(sent.general[1], database_id) THEN
-        sent.general := '{}';
+    IF ringfence.is_of_database(sent.general, period.database_id) IS NOT TRUE THEN
+        sent.general := ringfence.read_position();
     END IF;
-    sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
-    RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
-        'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
-            subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+    IF own.subject <> attempt.resource THEN
+        sent.direct := (ringfence.positions_of(attempt.positions, own.subject, period.database_id)).direct;
+    END IF;
+    IF sent.writer IS NULL THEN
+        sent.writer := replace(gen_random_uuid()::text, '-', '');
+    END IF;
+    result.writer := sent.writer;
+    result.response_position := sent.general || coalesce(',' || own.subject || '=' || sent.direct, '') || ',writer=' || sent.writer;
+    RETURN result;
+END $$;
+
+CREATE FUNCTION ringfence.members_text(reads ringfence.read_check) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT concat('"tracked": true',
+        ', "protected": true, "subject": ' || to_json(reads.subject)::text || ', "families": ' || to_json(reads.families)::text
+            || ', "sum": ' || reads.sum::text || ', "version": ' || coalesce(reads.version::text, 'null'),
+        ', "writer": "' || reads.writer || '", "snapshot": "' || txid_current_snapshot()::text || '"',
+        ', "position": "' || reads.response_position || '"')
+$$;
+
+CREATE FUNCTION ringfence.members_of(reads ringfence.read_check) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN '{' || ringfence.members_text(reads) || '}';
+END $$;
+
+CREATE FUNCTION ringfence.lack_of_own_read(attempt jsonb, verdict jsonb, is_effect boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    subject text := verdict->>'subject';
+    sent record := ringfence.parse_positions(attempt->>'positions');
+    is_outdated boolean := strpos(',' || translate(attempt->>'positions', E' \t', ''), ',' || subject || ';0=') > 0;
+BEGIN
+    IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
+        RAISE 'check_positions needs compare, and an external effect cannot disregard independent columns' USING ERRCODE = 'RF500';
+    END IF;
+    IF NOT sent.is_valid THEN
+        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+            '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'));
+    END IF;
+    IF subject IS NULL AND attempt #>> '{expected_versions,0}' IS NOT NULL THEN
+        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+            format('%s has no version; remove `If-Match`, and send `Ringfence-Read-Position`', attempt->>'resource')));
+    END IF;
+
+    attempt := ringfence.with_match(attempt, verdict, is_admitted => false);
+    IF verdict->>'version' IS NOT NULL AND attempt->>'check_positions' = 'direct' AND sent.direct->>subject IS NULL
+        AND NOT (attempt ? 'matched' AND sent.general = '{}')
+    THEN
+        RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
+    END IF;
+
+    IF (is_outdated OR CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) IS NOT TRUE THEN
+        RETURN NULL;
+    END IF;
+    IF is_outdated THEN
+        attempt := jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))));
+    END IF;
+    RETURN ringfence.lack_of_read(attempt, ARRAY(SELECT (subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource
+        FROM jsonb_array_elements_text(verdict->'families') AS family));
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.note_written() RETURNS boolean
@@ -2171,6 +2806,19 @@ BEGIN
             GROUP BY name) AS sized)::text;
 END $$;
 
+CREATE FUNCTION ringfence.with_result(receipt jsonb, result jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    added jsonb := coalesce(nullif(result->'written', 'null'), '{}');
+    etag text := '"' || (result->>'version') || '"';
+BEGIN
+    IF etag IS NOT NULL THEN
+        added := added || jsonb_object(ARRAY['resulting_etag', etag]);
+    ELSIF result->'protected' = 'true' THEN
+        receipt := receipt - 'resulting_etag';
+    END IF;
+    RETURN receipt || added;
+END $$;
+
 CREATE FUNCTION ringfence.queue_receipt(of_cluster text, of_tenant text, receipt jsonb) RETURNS void LANGUAGE plpgsql STRICT AS $$
 BEGIN
     INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body) VALUES (of_cluster, of_tenant, 'ringfence/receipts/2', '', receipt);
@@ -2197,6 +2845,14 @@ BEGIN
     END IF;
 
     writer := ringfence.writer();
+    IF ringfence.state('plain_subject') IS NOT NULL THEN
+        IF operation = 'UPDATE' AND resource = ringfence.subject() AND added_rows = 0 AND independent IS NULL AND NOT is_only_noted THEN
+            ignored := ringfence.record_subject(table_number, resource, 0, NULL, writer, changed) IS NULL;
+            RETURN;
+        END IF;
+        PERFORM ringfence.note_plain_updates();
+    END IF;
+
     needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
     IF needs_grant AND resource = ringfence.subject() THEN
         ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer, changed) IS NULL;
@@ -2409,7 +3065,12 @@ BEGIN
 END $$;
 REVOKE EXECUTE ON FUNCTION ringfence.check_at_commit() FROM PUBLIC;
 
-CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
+CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN coalesce(ringfence.settle_plain(attempt->>'key'), ringfence.settle_changes(attempt));
+END $$;
+
+CREATE FUNCTION ringfence.settle_changes(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
     state jsonb;
@@ -2418,9 +3079,12 @@ DECLARE
     has_summary boolean := ringfence.has_summary();
     ignored boolean;
 BEGIN
+    IF ringfence.state('plain_subject') IS NOT NULL THEN
+        PERFORM ringfence.note_plain_updates();
+    END IF;
     IF ringfence.is_continued(attempt) THEN
-        IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
-            PERFORM ringfence.check_shapes(ringfence.state('write')::jsonb);
+        IF NOT ringfence.has_written() THEN
+            PERFORM ringfence.check_shapes(ringfence.current_write()) WHERE ringfence.is_guarded();
             PERFORM ringfence.end_write();
             RETURN ringfence.state('earlier')::jsonb->'result';
         END IF;
@@ -2549,6 +3213,9 @@ CREATE OR REPLACE FUNCTION ringfence.end_write() RETURNS void LANGUAGE plpgsql A
 DECLARE
     ignored boolean;
 BEGIN
+    IF ringfence.state('plain_subject') IS NOT NULL THEN
+        PERFORM ringfence.note_plain_updates();
+    END IF;
     IF ringfence.has_notes() THEN
         PERFORM ringfence.check_changes();
     END IF;
@@ -2566,41 +3233,237 @@ CREATE OR REPLACE FUNCTION ringfence.conclude(
     reference text DEFAULT NULL, times integer DEFAULT NULL
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    result jsonb := ringfence.settle(attempt);
-    is_finished boolean;
+    response record := ringfence.with_version(ringfence.settle(attempt), headers, made);
 BEGIN
-    IF result ? 'changed' THEN
-        headers := headers || jsonb_build_array(ARRAY['ringfence-changed', result->>'changed']);
-    END IF;
-    IF result ? 'created' AND made IS NOT NULL THEN
-        result := '{"protected": false, "version": null}';
-    END IF;
-    IF result ? 'created' AND headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
-        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))')
-            || jsonb_build_array(ARRAY['ringfence-resource', result->>'created']);
-    END IF;
-    IF result->'protected' = 'true' THEN
-        made := CASE WHEN NOT result ? 'created' THEN (result->>'version')::bigint END;
-        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^(etag|ringfence-version)$" flag "i"))');
-        IF result->>'version' IS NOT NULL THEN
-            headers := headers || jsonb_build_array(
-                ARRAY['etag', '"' || (result->>'version') || '"'], ARRAY['ringfence-version', result->>'version']);
+    RETURN response.result || jsonb_build_object('finished', CASE
+        WHEN is_deferred THEN ringfence.complete(attempt, status, response.headers, body, 'succeeded', response.made, fields, reference)
+        ELSE ringfence.finish(attempt, status, response.headers, body, 'succeeded', reference, times, response.made, fields) END);
+END $$;
+
+CREATE FUNCTION ringfence.with_version(INOUT result jsonb, INOUT headers jsonb, INOUT made bigint) LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    added text[] := CASE WHEN result ? 'changed' THEN ARRAY[['ringfence-changed', result->>'changed']] END;
+    version text := result->>'version';
+    is_created boolean := result ? 'created';
+BEGIN
+    IF is_created THEN
+        IF made IS NOT NULL THEN
+            result := '{"protected": false, "version": null}';
+        ELSIF headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
+            headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))');
+            added := added || ARRAY[['ringfence-resource', result->>'created']];
         END IF;
     END IF;
 
-    is_finished := CASE is_deferred
-        WHEN true THEN ringfence.complete(attempt, status, headers, body, 'succeeded', made, fields, reference)
-        WHEN false THEN ringfence.finish(attempt, status, headers, body, 'succeeded', reference, times, made, fields)
-        ELSE ringfence.insert_record(attempt, status, headers, body, 'succeeded', made, fields) END;
-    RETURN result || jsonb_build_object('finished', is_finished);
+    IF result @> '{"protected": true}' THEN
+        made := CASE WHEN NOT is_created THEN version END;
+        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^(etag|ringfence-version)$" flag "i"))');
+        IF version IS NOT NULL THEN
+            added := added || ARRAY[['etag', '"' || version || '"'], ['ringfence-version', version]];
+        END IF;
+    END IF;
+    headers := headers || to_jsonb(coalesce(added, '{}'));
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.leave() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    PERFORM ringfence.note_plain_updates() WHERE ringfence.state('plain_subject') IS NOT NULL;
     IF ringfence.has_notes() THEN
         PERFORM ringfence.check_changes();
     END IF;
     PERFORM ringfence.set_state(name, '') FROM jsonb_object_keys(ringfence.saved_write()) AS name;
+END $$;
+
+CREATE FUNCTION ringfence.settle_if_open(handle text, has_succeeded boolean, now_unix_ms bigint) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+BEGIN
+    IF ringfence.open_key() = attempt.key THEN
+        IF has_succeeded THEN
+            RETURN ringfence.settle_changes(ringfence.attempt_of(handle, now_unix_ms));
+        END IF;
+        PERFORM ringfence.end_write();
+    ELSIF has_succeeded AND attempt.deadline_ms IS NULL AND ringfence.verdict_of(handle) ? 'tracked' THEN
+        PERFORM ringfence.current_write();
+        RAISE 'the write with the key % is not the current one; end nested writes first', attempt.key USING ERRCODE = 'RF500';
+    END IF;
+    RETURN '{"protected": false, "version": null}';
+END $$;
+
+CREATE FUNCTION ringfence.judge_retry(attempt jsonb, now_unix_ms bigint, has_several_clusters boolean, OUT verdict jsonb, OUT earlier_attempts integer)
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := attempt #>> '{grant,iss}';
+    of_tenant text := attempt #>> '{grant,tenant}';
+    of_principal text := attempt #>> '{grant,principal}';
+    of_key text := attempt->>'key';
+    retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
+    same_key ringfence.operations;
+BEGIN
+    SELECT * INTO same_key FROM ringfence.operations
+    WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key FOR UPDATE;
+    earlier_attempts := coalesce(same_key.begun, 0);
+    IF FOUND THEN
+        verdict := ringfence.earlier(same_key, attempt, retention_ms, now_unix_ms);
+    ELSIF has_several_clusters THEN
+        verdict := ringfence.key_in_other_cluster(attempt, retention_ms, now_unix_ms);
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.judge_lease(attempt jsonb, superseded_by jsonb, now_unix_ms bigint, has_failed_over boolean) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    IF superseded_by IS NOT NULL THEN
+        RETURN ringfence.refusal('stale_fence', jsonb_build_object('fence', claims->'fence', 'newer', superseded_by));
+    END IF;
+    IF coalesce(attempt->'leeway_ms', '5000') <> 'null'
+        AND now_unix_ms >= (claims->>'exp')::numeric * 1000 + coalesce((attempt->>'leeway_ms')::bigint, 5000)
+    THEN
+        RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease'));
+    END IF;
+
+    IF has_failed_over THEN
+        IF NOT EXISTS (SELECT FROM ringfence.fence_holders
+            WHERE fence = (claims->>'fence')::bigint AND cluster = claims->>'iss' AND tenant = claims->>'tenant')
+        THEN
+            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true));
+        END IF;
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE FUNCTION ringfence.judge_others(attempt jsonb, now_unix_ms bigint, in_other_clusters boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := attempt #>> '{grant,iss}';
+    of_tenant text := attempt #>> '{grant,tenant}';
+    of_principal text := attempt #>> '{grant,principal}';
+    of_key text := attempt->>'key';
+    of_resource text := attempt->>'resource';
+    other ringfence.operations;
+    verdict jsonb;
+BEGIN
+    IF in_other_clusters THEN
+        verdict := ringfence.resource_in_other_cluster(attempt, now_unix_ms);
+        IF verdict IS NOT NULL THEN
+            RETURN verdict;
+        END IF;
+    END IF;
+
+    IF attempt->>'business_key' IS NOT NULL THEN
+        SELECT * INTO other FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+            AND action = attempt->>'action' AND business_key = attempt->>'business_key' AND outcome = 'created'
+            AND state <> 'failed' AND (principal, key) <> (of_principal, of_key);
+        IF other.key IS NOT NULL THEN
+            IF other.state IN ('running', 'unknown') THEN
+                RETURN ringfence.unresolved(other, now_unix_ms);
+            ELSIF other.principal = ringfence.personal_principal() THEN
+                RETURN ringfence.repeated_effect(other, now_unix_ms);
+            ELSIF other.account <> attempt->>'account' THEN
+                RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
+            END IF;
+            verdict := ringfence.told(other, 'reused', 9000000000000000, now_unix_ms);
+            IF verdict->>'verdict' = 'done' THEN
+                PERFORM ringfence.claim(attempt, 1, NULL, now_unix_ms, other);
+            END IF;
+            RETURN verdict;
+        END IF;
+    END IF;
+
+    IF EXISTS (SELECT FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+    THEN
+        SELECT * INTO other FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+            AND state IN ('running', 'unknown') AND without_answer IS NULL AND (principal, key) <> (of_principal, of_key)
+        LIMIT 1;
+        IF other.key IS NOT NULL THEN
+            RETURN ringfence.unresolved(other, now_unix_ms);
+        END IF;
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE FUNCTION ringfence.judge_route(attempt jsonb, repeated_commits text[]) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF right(attempt->>'key', 5) = '.undo' AND attempt->>'key' ~ '^op_[0-9A-Z]{26}\.[1-9][0-9]*\.undo$' THEN
+        RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('compensation', true, 'detail',
+            'this key belongs to the compensation of a saga, which is no longer supported; check the resource, '
+            'undo the step with a write under a new key, and resolve the saga'));
+    END IF;
+    IF attempt->>'undecided_route' = ANY (repeated_commits) THEN
+        RETURN ringfence.lack_of_atomic(attempt->>'undecided_route');
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE FUNCTION ringfence.judge_approval(attempt jsonb, verdict jsonb, now_unix_ms bigint, has_protected_tables boolean) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
+    approval jsonb := attempt #> '{approval,operation}';
+    rejection jsonb;
+    protection jsonb;
+BEGIN
+    IF attempt->'summary' = 'true' THEN
+        IF is_external OR attempt->'compare' IS DISTINCT FROM 'true' OR NOT has_protected_tables THEN
+            RAISE 'a summary needs compare and a protected table, and cannot undo an external effect; call ringfence.protect, or remove summary'
+                USING ERRCODE = 'RF500';
+        END IF;
+        RETURN coalesce(ringfence.lack_of_sealed_approval(attempt, now_unix_ms),
+            verdict || jsonb_strip_nulls(jsonb_build_object('summary', true, 'approval', approval)));
+    ELSIF ringfence.binds_resources(attempt) THEN
+        RETURN coalesce(ringfence.lack_of_sealed_approval(attempt, now_unix_ms),
+            verdict || jsonb_build_object('needs_approval', true, 'approval', approval));
+    ELSIF (verdict->>'needs_approval')::boolean IS NOT TRUE THEN
+        RETURN verdict;
+    END IF;
+
+    rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
+    IF rejection->>'error' = 'approval_required' AND has_protected_tables
+        AND (attempt->'compare' = 'true' OR (is_external AND attempt->>'check_positions' IN ('true', 'rows')))
+    THEN
+        protection := (ringfence.compare_reads(ringfence.typed_attempt(attempt))).rejection;
+        protection := coalesce(protection, ringfence.check_shared(attempt, is_admitted => false));
+        IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
+            RETURN protection;
+        END IF;
+    END IF;
+    RETURN coalesce(rejection, verdict || jsonb_build_object('approval', approval));
+END $$;
+
+CREATE FUNCTION ringfence.judge_reads(attempt ringfence.attempt, is_retry boolean) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
+DECLARE
+    document jsonb := ringfence.document_of(attempt);
+    has_summary boolean := document @> '{"summary": true}';
+    needs_writer boolean := has_summary AND attempt.positions IS NULL AND NOT ringfence.checks_positions(document);
+    reads ringfence.read_check;
+BEGIN
+    IF needs_writer THEN
+        document := document || '{"positions": ""}';
+        attempt := ringfence.typed_attempt(document);
+    END IF;
+    reads := ringfence.compare_reads(attempt);
+    IF needs_writer THEN
+        reads.response_position := NULL;
+    END IF;
+    IF has_summary OR document @> '{"grant": {"scopes": [{"m": "s"}]}}' THEN
+        reads.plain := NULL;
+    END IF;
+
+    IF reads.rejection IS NULL THEN
+        reads.rejection := ringfence.check_shared(document, is_admitted => false);
+    END IF;
+    IF is_retry AND reads.rejection ? 'detail' THEN
+        reads.rejection := reads.rejection || jsonb_build_object('detail', (reads.rejection->>'detail')
+            || '. An earlier request with this key may have had its effect, so keep the key when you send it again');
+    END IF;
+    IF reads.rejection IS NULL AND attempt.deadline_ms IS NOT NULL AND document @> '{"compare": true, "grant": {"judges_rows": true}}' THEN
+        reads.rejection := ringfence.check_rules_before_effect(document, ringfence.members_of(reads));
+    END IF;
+    RETURN reads;
 END $$;
 
 CREATE FUNCTION ringfence.bulk_query(of_relation regclass, operation text, row_count bigint) RETURNS text LANGUAGE plpgsql SET jit = off AS $$
@@ -3513,25 +4376,40 @@ CREATE FUNCTION ringfence.begin_write(
     OUT verdict jsonb, OUT handle text
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    attempt jsonb := jsonb_build_object('grant', claims, 'key', key, 'fingerprint', fingerprint, 'resource', resource, 'action', action,
-        'leeway_ms', leeway_ms) || jsonb_strip_nulls(jsonb_build_object('account', account, 'route', route, 'undecided_route', undecided_route,
-        'compare', is_protected, 'check_tables', is_protected, 'check_statements', check_statements, 'positions', positions,
-        'check_positions', check_positions, 'expected_versions', expected_versions, 'retention_ms', retention_ms, 'now_unix_ms', now_unix_ms,
-        'approval', approval, 'business_key', business_key, 'other_fingerprints', other_fingerprints, 'further_actions', further_actions,
-        'covers', covers, 'disregards_independent', disregards_independent, 'atomic', atomic, 'summary', summary, 'denied', denied,
-        'preview', preview, 'alone', alone, 'deadline_ms', deadline_ms, 'lookup', lookup, 'may_hold_rows', may_hold_rows));
+    options jsonb;
+    entered record;
 BEGIN
-    verdict := ringfence.enter(attempt, coalesce(spelling, resource), own_version);
-    handle := jsonb_build_object('attempt', attempt, 'verdict', verdict - '{body, headers}'::text[]);
+    IF claims ? 'groups' THEN
+        claims := ringfence.expand_grant(claims);
+    END IF;
+    IF num_nonnulls(approval, business_key, further_actions, covers, denied, deadline_ms) > 0
+        OR disregards_independent OR summary OR preview OR alone OR lookup OR may_hold_rows
+    THEN
+        options := jsonb_strip_nulls(jsonb_build_object('approval', approval, 'business_key', business_key, 'further_actions', further_actions,
+            'covers', covers, 'denied', denied, 'disregards_independent', disregards_independent, 'summary', summary, 'preview', preview,
+            'alone', alone, 'lookup', lookup, 'may_hold_rows', may_hold_rows));
+    END IF;
+
+    entered := ringfence.enter_write(ROW(
+        claims->>'iss', claims->>'tenant', claims->>'principal', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, claims::text,
+        key, fingerprint, other_fingerprints, resource, action, account, route, undecided_route,
+        is_protected, is_protected, check_statements, atomic, positions, check_positions, to_jsonb(expected_versions),
+        leeway_ms, retention_ms, now_unix_ms, deadline_ms,
+        ringfence.state('deferred') IS NULL AND deadline_ms IS NULL AND business_key IS NULL AND options->'approval' IS NULL, options
+    )::ringfence.attempt, claims, coalesce(spelling, resource), own_version);
+    verdict := entered.verdict;
+    handle := entered.handle;
 END $$;
 
 CREATE FUNCTION ringfence.checkpoint(checks_changes boolean DEFAULT true, retains_locks boolean DEFAULT false) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
 BEGIN
     IF retains_locks THEN
         PERFORM ringfence.retain_advisory_locks();
     END IF;
     IF checks_changes THEN
-        PERFORM ringfence.check_so_far();
+        ignored := ringfence.check_so_far() IS NULL;
     END IF;
 END $$;
 
@@ -3556,34 +4434,45 @@ CREATE FUNCTION ringfence.finish_write(
     is_deletion boolean DEFAULT false
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    attempt jsonb := ringfence.attempt_of(handle, now_unix_ms);
-    verdict jsonb := ringfence.verdict_of(handle);
-    is_deferred boolean := verdict ? 'record_deferred';
-    times integer := verdict->>'begun';
-    result jsonb := '{"protected": false, "version": null}';
+    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+    result jsonb;
+    response record;
+    ignored boolean;
 BEGIN
-    IF state = 'succeeded' AND ringfence.is_open(attempt) THEN
-        result := ringfence.conclude(attempt, status, headers, body, version, fields, is_deferred, reference, times);
-    ELSIF state = 'succeeded' AND verdict ? 'tracked' AND attempt->>'deadline_ms' IS NULL THEN
-        RAISE 'this transaction has no admitted write; a handler must not end its transaction or run RESET ALL' USING ERRCODE = 'RF500';
-    ELSE
-        result := result || jsonb_build_object('finished', CASE
-            WHEN is_deferred THEN ringfence.complete(attempt, status, headers, body, state, version, fields, reference)
-            ELSE ringfence.finish(attempt, status, headers, body, state, reference, times, version, fields) END);
+    attempt.now_unix_ms := coalesce(now_unix_ms, attempt.now_unix_ms);
+    IF state = 'succeeded' THEN
+        result := ringfence.settle_plain(attempt.key);
     END IF;
-    IF result->'finished' = 'false' THEN
+    IF result IS NULL THEN
+        result := ringfence.settle_if_open(handle, state = 'succeeded', now_unix_ms);
+    END IF;
+
+    response := ringfence.with_version(result, headers, version);
+    IF attempt.is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
+        ignored := ringfence.insert_record(attempt, status, response.headers, body, state, response.made, fields, reference);
+    ELSIF NOT ringfence.finish(ringfence.attempt_of(handle, now_unix_ms), status, response.headers, body, state, reference,
+        (ringfence.verdict_of(handle)->>'begun')::integer, response.made, fields)
+    THEN
         PERFORM ringfence.reject_resolved();
     END IF;
     IF is_deletion THEN
-        UPDATE ringfence.operations SET changed_fields = '[]' WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}'
-            AND principal = attempt #>> '{grant,principal}' AND key = attempt->>'key';
+        UPDATE ringfence.operations SET changed_fields = '[]'
+        WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key;
     END IF;
 
-    IF result->'protected' = 'true' THEN
-        receipt := (receipt - 'resulting_etag') || jsonb_strip_nulls(jsonb_build_object('resulting_etag', '"' || (result->>'version') || '"'));
+    IF receipt IS NOT NULL THEN
+        ignored := ringfence.queue_receipt(attempt.cluster, attempt.tenant, ringfence.with_result(receipt, response.result)) IS NULL;
     END IF;
-    PERFORM ringfence.queue_receipt(attempt #>> '{grant,iss}', attempt #>> '{grant,tenant}', receipt || coalesce(nullif(result->'written', 'null'), '{}'));
-    RETURN result;
+    RETURN response.result || '{"finished": true}';
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.enter(attempt jsonb, spelling text, version bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    attempt := jsonb_set(attempt, '{grant}', ringfence.expand_grant(attempt->'grant'));
+    IF ringfence.state('deferred') IS NULL AND coalesce(attempt->>'deadline_ms', attempt->>'business_key', attempt->>'approval') IS NULL THEN
+        attempt := attempt || '{"record_deferred": true}';
+    END IF;
+    RETURN (ringfence.enter_write(ringfence.typed_attempt(attempt), attempt->'grant', spelling, version)).verdict;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.pass(
@@ -3618,9 +4507,21 @@ CREATE OR REPLACE FUNCTION ringfence.needs_full_check(
     of_cluster text, of_tenant text, of_principal text, of_key text, of_resource text, known_timeline text
 ) RETURNS boolean LANGUAGE sql AS $$ SELECT true $$;
 
+CREATE OR REPLACE FUNCTION ringfence.current_holder(
+    of_cluster text, of_tenant text, of_incarnation text, of_lease text, of_fence bigint, scopes text[], overlapping text[]
+) RETURNS SETOF boolean LANGUAGE sql STABLE AS $$ SELECT true WHERE false $$;
+
+CREATE OR REPLACE FUNCTION ringfence.is_newer_below(of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[])
+RETURNS boolean LANGUAGE sql AS $$ SELECT true $$;
+
+CREATE OR REPLACE FUNCTION ringfence.now_of(attempt jsonb) RETURNS bigint LANGUAGE sql VOLATILE AS $$
+    SELECT ringfence.now_after((attempt->>'now_unix_ms')::bigint)
+$$;
+
 CREATE FUNCTION ringfence.saved_write() RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_object_agg(name, coalesce(ringfence.state(name), '')) FROM unnest(
-        '{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, run, writer, checks_positions, summary, has_rules}'::text[]) AS name
+        '{write, counts, shapes, depth, subject, subject_state, subject_rows, subject_kind, open_key, run, writer,'
+        'checks_positions, summary, has_rules}'::text[]) AS name
 $$;
 
 CREATE FUNCTION ringfence.is_guarded() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('depth') IS NOT NULL $$;
@@ -3709,6 +4610,13 @@ $$;
 
 CREATE OR REPLACE FUNCTION ringfence.comparison_source(relation regclass) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT 'changed := ' || ringfence.changed_items_source(relation, '{}') || ';'
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.epoch() RETURNS text LANGUAGE sql STABLE AS $$ SELECT (ringfence.current_period()).epoch $$;
+
+CREATE FUNCTION ringfence.may_have_altered_tables() RETURNS boolean LANGUAGE sql AS $$
+    SELECT current_setting('track_counts') = 'off' OR ringfence.replaced_rows('pg_class'::regclass) + ringfence.replaced_rows('pg_attribute'::regclass)
+        + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) > 0
 $$;
 
 CREATE FUNCTION ringfence.close_route(undecided_route text) RETURNS boolean LANGUAGE sql AS $$

@@ -5,7 +5,7 @@
 --   The handler's statement, and `checkpoint` if the handler takes that for committed
 --   finish_write; COMMIT
 
--- Admits a write, and returns the verdict of `enter`. A guard keeps `handle` for its later calls about this write, and never reads it.
+-- Admits a write, and returns the verdict of `enter_write`. A guard keeps `handle` for its later calls about this write, and never reads it.
 --
 -- Most parameters are the members of an attempt, which docs/reference/guard-sql.md describes. The others are:
 --   claims            The verified grant, also in its compact form.
@@ -25,16 +25,29 @@ CREATE FUNCTION ringfence.begin_write(
     OUT verdict jsonb, OUT handle text
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    attempt jsonb := jsonb_build_object('grant', claims, 'key', key, 'fingerprint', fingerprint, 'resource', resource, 'action', action,
-        'leeway_ms', leeway_ms) || jsonb_strip_nulls(jsonb_build_object('account', account, 'route', route, 'undecided_route', undecided_route,
-        'compare', is_protected, 'check_tables', is_protected, 'check_statements', check_statements, 'positions', positions,
-        'check_positions', check_positions, 'expected_versions', expected_versions, 'retention_ms', retention_ms, 'now_unix_ms', now_unix_ms,
-        'approval', approval, 'business_key', business_key, 'other_fingerprints', other_fingerprints, 'further_actions', further_actions,
-        'covers', covers, 'disregards_independent', disregards_independent, 'atomic', atomic, 'summary', summary, 'denied', denied,
-        'preview', preview, 'alone', alone, 'deadline_ms', deadline_ms, 'lookup', lookup, 'may_hold_rows', may_hold_rows));
+    options jsonb;
+    entered record;
 BEGIN
-    verdict := ringfence.enter(attempt, coalesce(spelling, resource), own_version);
-    handle := jsonb_build_object('attempt', attempt, 'verdict', verdict - '{body, headers}'::text[]);
+    IF claims ? 'groups' THEN
+        claims := ringfence.expand_grant(claims);
+    END IF;
+    IF num_nonnulls(approval, business_key, further_actions, covers, denied, deadline_ms) > 0
+        OR disregards_independent OR summary OR preview OR alone OR lookup OR may_hold_rows
+    THEN
+        options := jsonb_strip_nulls(jsonb_build_object('approval', approval, 'business_key', business_key, 'further_actions', further_actions,
+            'covers', covers, 'denied', denied, 'disregards_independent', disregards_independent, 'summary', summary, 'preview', preview,
+            'alone', alone, 'lookup', lookup, 'may_hold_rows', may_hold_rows));
+    END IF;
+
+    entered := ringfence.enter_write(ROW(
+        claims->>'iss', claims->>'tenant', claims->>'principal', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, claims::text,
+        key, fingerprint, other_fingerprints, resource, action, account, route, undecided_route,
+        is_protected, is_protected, check_statements, atomic, positions, check_positions, to_jsonb(expected_versions),
+        leeway_ms, retention_ms, now_unix_ms, deadline_ms,
+        ringfence.state('deferred') IS NULL AND deadline_ms IS NULL AND business_key IS NULL AND options->'approval' IS NULL, options
+    )::ringfence.attempt, claims, coalesce(spelling, resource), own_version);
+    verdict := entered.verdict;
+    handle := entered.handle;
 END $$;
 
 -- Raises the rejection that `finish_write` would raise for the changes so far, so that the handler does not act on them.
@@ -42,12 +55,14 @@ END $$;
 -- `retains_locks` makes the session's advisory locks last until the commit. That reads all of `pg_locks`, so a guard asks for it only before
 -- a statement that may release one.
 CREATE FUNCTION ringfence.checkpoint(checks_changes boolean DEFAULT true, retains_locks boolean DEFAULT false) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
 BEGIN
     IF retains_locks THEN
         PERFORM ringfence.retain_advisory_locks();
     END IF;
     IF checks_changes THEN
-        PERFORM ringfence.check_so_far();
+        ignored := ringfence.check_so_far() IS NULL;
     END IF;
 END $$;
 
@@ -80,32 +95,34 @@ CREATE FUNCTION ringfence.finish_write(
     is_deletion boolean DEFAULT false
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    attempt jsonb := ringfence.attempt_of(handle, now_unix_ms);
-    verdict jsonb := ringfence.verdict_of(handle);
-    is_deferred boolean := verdict ? 'record_deferred';
-    times integer := verdict->>'begun';
-    result jsonb := '{"protected": false, "version": null}';
+    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+    result jsonb;
+    response record;
+    ignored boolean;
 BEGIN
-    IF state = 'succeeded' AND ringfence.is_open(attempt) THEN
-        result := ringfence.conclude(attempt, status, headers, body, version, fields, is_deferred, reference, times);
-    ELSIF state = 'succeeded' AND verdict ? 'tracked' AND attempt->>'deadline_ms' IS NULL THEN
-        RAISE 'this transaction has no admitted write; a handler must not end its transaction or run RESET ALL' USING ERRCODE = 'RF500';
-    ELSE
-        result := result || jsonb_build_object('finished', CASE
-            WHEN is_deferred THEN ringfence.complete(attempt, status, headers, body, state, version, fields, reference)
-            ELSE ringfence.finish(attempt, status, headers, body, state, reference, times, version, fields) END);
+    attempt.now_unix_ms := coalesce(now_unix_ms, attempt.now_unix_ms);
+    IF state = 'succeeded' THEN
+        result := ringfence.settle_plain(attempt.key);
     END IF;
-    IF result->'finished' = 'false' THEN
+    IF result IS NULL THEN
+        result := ringfence.settle_if_open(handle, state = 'succeeded', now_unix_ms);
+    END IF;
+
+    response := ringfence.with_version(result, headers, version);
+    IF attempt.is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
+        ignored := ringfence.insert_record(attempt, status, response.headers, body, state, response.made, fields, reference);
+    ELSIF NOT ringfence.finish(ringfence.attempt_of(handle, now_unix_ms), status, response.headers, body, state, reference,
+        (ringfence.verdict_of(handle)->>'begun')::integer, response.made, fields)
+    THEN
         PERFORM ringfence.reject_resolved();
     END IF;
     IF is_deletion THEN
-        UPDATE ringfence.operations SET changed_fields = '[]' WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}'
-            AND principal = attempt #>> '{grant,principal}' AND key = attempt->>'key';
+        UPDATE ringfence.operations SET changed_fields = '[]'
+        WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key;
     END IF;
 
-    IF result->'protected' = 'true' THEN
-        receipt := (receipt - 'resulting_etag') || jsonb_strip_nulls(jsonb_build_object('resulting_etag', '"' || (result->>'version') || '"'));
+    IF receipt IS NOT NULL THEN
+        ignored := ringfence.queue_receipt(attempt.cluster, attempt.tenant, ringfence.with_result(receipt, response.result)) IS NULL;
     END IF;
-    PERFORM ringfence.queue_receipt(attempt #>> '{grant,iss}', attempt #>> '{grant,tenant}', receipt || coalesce(nullif(result->'written', 'null'), '{}'));
-    RETURN result;
+    RETURN response.result || '{"finished": true}';
 END $$;

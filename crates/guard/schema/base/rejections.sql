@@ -13,12 +13,14 @@ END $$;
 CREATE FUNCTION ringfence.refusal(error text, more jsonb DEFAULT '{}') RETURNS jsonb
 LANGUAGE sql IMMUTABLE AS $$ SELECT jsonb_build_object('verdict', 'refused', 'error', error) || more $$;
 
--- Returns the current time, from the attempt's `now_unix_ms` if it has one and otherwise from the server's clock.
-CREATE FUNCTION ringfence.now_of(attempt jsonb) RETURNS bigint
-LANGUAGE sql VOLATILE AS $$
+-- Returns the current time: the caller's own if it has sent that, and otherwise the server's.
+CREATE FUNCTION ringfence.now_after(sent_unix_ms bigint) RETURNS bigint LANGUAGE sql VOLATILE AS $$
     -- The caller read its clock before this statement started, so add the time since then, such as a wait for locks.
-    SELECT coalesce(
-        (attempt->>'now_unix_ms')::bigint
-            + (extract(epoch FROM clock_timestamp() - statement_timestamp()) * 1000)::bigint,
-        (extract(epoch FROM clock_timestamp()) * 1000)::bigint)
+    SELECT coalesce(sent_unix_ms + (date_part('epoch', clock_timestamp() - statement_timestamp()) * 1000)::bigint,
+        (date_part('epoch', clock_timestamp()) * 1000)::bigint)
+$$;
+
+-- Returns that time for an attempt.
+CREATE FUNCTION ringfence.now_of(attempt jsonb) RETURNS bigint LANGUAGE sql VOLATILE AS $$
+    SELECT ringfence.now_after((attempt->>'now_unix_ms')::bigint)
 $$;

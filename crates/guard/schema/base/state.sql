@@ -3,8 +3,10 @@
 -- The state is in settings named `ringfence.NAME`. They last for the transaction, and a rollback to a savepoint restores them together
 -- with the rows. An empty setting counts as unset. PostgreSQL inlines the SQL functions here, so a call costs no more than its expression.
 --
--- The current write, from `resume`:
---   write              JSON: the `attempt`, the `verdict`, and what the checks have established so far. `current_write` lists that.
+-- The current write, from `open_write`:
+--   handle             Its attempt and its verdict, in the form of `handle_of`.
+--   counts, shapes     The results of `table_counts` and `remember_shapes` before the handler, if the attempt has `check_tables`.
+--   write              JSON: those three, and what the checks have established so far. `current_write` builds it when a check needs it.
 --   depth              The number of enclosing writes. Unset in a person's transaction.
 --   open_key           The idempotency key, until the write has ended. Later changes are checked at the commit.
 --   subject            The resource that was admitted, as the triggers spell it.
@@ -12,7 +14,7 @@
 --   checks_positions   `on` if the triggers must note every row, also one of the subject or one that keeps its values.
 --   has_rules          `on` if they must note the rows of the subject, and changes of ignored columns.
 --   lock_timeout       The timeout that `yield_to_people` applies.
---   subject_read       An array for `may_have_missed`.
+--   plain_subject      Set while the write has only updated its subject. `write/plain_updates.sql` explains it.
 --
 -- Its changes, from the triggers:
 --   subject_state      `changed`, or `resized` if the subject has gained or lost a row.
@@ -42,6 +44,7 @@
 --   counted_rows       A dot for each row of a person's statement.
 --   bulk_N             Set once a statement on table N has had many: `skipping` while rows await its statement trigger, then `recorded`.
 --   passed             The start time of the last query that was found to have no agent's mark. It can outlast the transaction.
+--   counted_tables     The connection's list for `table_counts`. It outlasts the transaction.
 --   defers_warnings    `on` while `protect_schema` calls `protect`.
 --
 -- Set by a service:
@@ -73,13 +76,22 @@ BEGIN
     IF NOT ringfence.is_guarded() THEN
         RAISE 'this transaction has no admitted write; a handler must not end its transaction or run RESET ALL' USING ERRCODE = 'RF500';
     END IF;
-    RETURN ringfence.state('write');
+    IF ringfence.state('write') IS NOT NULL THEN
+        RETURN ringfence.state('write');
+    END IF;
+
+    RETURN ringfence.set_state('write', (
+        jsonb_build_object('attempt', ringfence.attempt_of(ringfence.state('handle')), 'verdict', ringfence.verdict_of(ringfence.state('handle')))
+        || CASE WHEN ringfence.state('shapes') IS NULL THEN '{}' ELSE jsonb_build_object('shapes', ringfence.state('shapes'), 'counters', (
+            SELECT coalesce(jsonb_object_agg(counts[place][1], counts[place][2]), '{}')
+            FROM CAST(ringfence.state('counts') AS bigint[]) AS counts, generate_subscripts(counts, 1) AS place)) END)::text);
 END $$;
 
 -- Returns the settings of the current write, which a nested one replaces.
 CREATE FUNCTION ringfence.saved_write() RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_object_agg(name, coalesce(ringfence.state(name), '')) FROM unnest(
-        '{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, run, writer, checks_positions, summary, has_rules}'::text[]) AS name
+        '{write, counts, shapes, depth, subject, subject_state, subject_rows, subject_kind, open_key, run, writer,'
+        'checks_positions, summary, has_rules}'::text[]) AS name
 $$;
 
 CREATE FUNCTION ringfence.is_guarded() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('depth') IS NOT NULL $$;

@@ -50,6 +50,8 @@ CREATE TABLE ringfence.fence_holders (
     tenant text COLLATE "C" NOT NULL,
     fence bigint NOT NULL,
     lease text NOT NULL,
+    -- A hash of the scopes with which the lease was bound. Their marks need not rise again.
+    scopes_hash bigint,
     PRIMARY KEY (fence, cluster, tenant)
 );
 

@@ -13,14 +13,7 @@ BEGIN
         RETURN ringfence.cover_further(attempt);
     END IF;
 
-    -- `a/b/**` covers `a/b` and every resource that starts with `a/b/`.
-    IF claims #>> '{scopes,0,s}' = resource THEN
-        entry := claims #> '{scopes,0}';
-    ELSE
-        SELECT scope INTO entry FROM jsonb_array_elements(claims->'scopes') AS scope
-        WHERE scope->>'s' = resource
-            OR (right(scope->>'s', 3) = '/**' AND starts_with(resource || '/', left(scope->>'s', -2)));
-    END IF;
+    entry := ringfence.entry_for(claims->'scopes', resource);
     IF entry IS NULL THEN
         RETURN ringfence.refusal('out_of_scope');
     END IF;
@@ -33,6 +26,28 @@ BEGIN
         lower(coalesce(entry->>'apr', '[]') COLLATE "C")::jsonb ?| ARRAY['*', lower((attempt->>'action') COLLATE "C")]
             AND (claims->'rules' IS NULL OR ringfence.rules_require_approval(claims->'rules', resource, attempt->>'action')));
 END $$;
+
+-- Returns the entry whose scope covers a resource, or null. `a/b/**` covers `a/b` and every resource that starts with `a/b/`.
+CREATE FUNCTION ringfence.entry_for(entries jsonb, resource text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    scope text;
+BEGIN
+    FOR place IN 0..jsonb_array_length(entries) - 1 LOOP
+        scope := entries->place->>'s';
+        IF scope = resource THEN
+            RETURN entries->place;
+        ELSIF right(scope, 3) = '/**' AND starts_with(resource || '/', left(scope, -2)) THEN
+            RETURN entries->place;
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Returns true only if `cover` would permit the action on this entry without an approval.
+CREATE FUNCTION ringfence.allows_freely(claims jsonb, entry jsonb, action text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT (entry->>'m' <> 's' AND coalesce(claims->>'authority', 'write') = 'write' AND coalesce(entry->'a', '["*"]') ?| ARRAY['*', action]
+        AND coalesce(entry->'apr', '[]') = '[]') IS TRUE
+$$;
 
 -- Returns the attempt's own action, followed by those that its route has added.
 CREATE FUNCTION ringfence.actions_of(attempt jsonb) RETURNS text[] LANGUAGE plpgsql IMMUTABLE AS $$

@@ -18,13 +18,20 @@ CREATE FUNCTION ringfence.skip_versions() RETURNS bigint LANGUAGE sql SET enable
     WHERE is_only_row RETURNING version_floor
 $$;
 
+-- These two results cannot change during a connection. With `IMMUTABLE`, each caller computes them once, when it is planned.
+CREATE FUNCTION ringfence.server_start_ms() RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint
+$$;
+
+CREATE FUNCTION ringfence.database_oid() RETURNS oid LANGUAGE sql IMMUTABLE AS $$ SELECT oid FROM pg_database WHERE datname = current_database() $$;
+
 -- Returns what tells this database from its copies, except for physical ones. A copy from a template keeps the object IDs of its tables,
 -- and a new server gives the same ones to each restore of a dump. A managed server may not reveal its system identifier.
 --
 -- The result cannot change during a connection, and with `IMMUTABLE`, `timeline` computes it only once for each.
 CREATE FUNCTION ringfence.database_identity() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
-    database_oid text := (SELECT oid FROM pg_database WHERE datname = current_database());
+    database_oid text := ringfence.database_oid();
 BEGIN
     RETURN concat(database_oid, '/', (pg_control_system()).system_identifier);
 EXCEPTION WHEN OTHERS THEN
@@ -38,7 +45,7 @@ CREATE FUNCTION ringfence.timeline() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN CASE WHEN NOT pg_is_in_recovery()
         THEN concat(ringfence.server_timeline(), '/', 'ringfence.history'::regclass::oid, '/', ringfence.database_identity(), '@',
-            (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint) END;
+            ringfence.server_start_ms()) END;
 END $$;
 
 ALTER TABLE ringfence.history ALTER timeline SET DEFAULT ringfence.timeline();
@@ -46,14 +53,18 @@ UPDATE ringfence.history SET timeline = DEFAULT;
 
 -- Returns the time of the server's last start or recovery. Either may have lost commits and kept the timeline, as a start from a disk
 -- snapshot does. A standby returns the time that its primary has stored, so that both have the same versions.
-CREATE FUNCTION ringfence.last_start(stored_unix_ms bigint) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+-- A caller that has read `last_recovery` passes its time.
+CREATE FUNCTION ringfence.last_start(stored_unix_ms bigint, recovered_unix_ms bigint DEFAULT NULL) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    IF pg_is_in_recovery() THEN
-        RETURN stored_unix_ms;
+    IF recovered_unix_ms IS NULL THEN
+        IF pg_is_in_recovery() THEN
+            RETURN stored_unix_ms;
+        END IF;
+        -- If this transaction cannot store the time of a recovery, the present time keeps its versions above the lost ones.
+        recovered_unix_ms := coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery(),
+            ringfence.now_of('{}'));
     END IF;
-    -- If this transaction cannot store the time of a recovery, the present time keeps its versions above the lost ones.
-    RETURN greatest(stored_unix_ms, (1000 * date_part('epoch', pg_postmaster_start_time()))::bigint,
-        coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery(), ringfence.now_of('{}')));
+    RETURN greatest(stored_unix_ms, ringfence.server_start_ms(), recovered_unix_ms);
 END $$;
 
 -- Stores `last_start` for the standbys.

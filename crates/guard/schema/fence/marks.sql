@@ -10,27 +10,115 @@
 --   {"kind": "end", "fence": 8}                                  The lease has ended.
 --   {"kind": "end", "fence": 7, "duplicate": true}               Another lease has the same fence.
 CREATE FUNCTION ringfence.see(claims jsonb, exclusively boolean DEFAULT false) RETURNS jsonb
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    RETURN ringfence.check_fence(claims, claims->>'iss', claims->>'tenant', claims->>'lease', (claims->>'fence')::bigint, exclusively);
+END $$;
+
+-- Does the work of `see`, for a caller that has already read these members of the claims.
+CREATE FUNCTION ringfence.check_fence(claims jsonb, of_cluster text, of_tenant text, of_lease text, of_fence bigint, exclusively boolean)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_incarnation text := claims->>'inc';
+    entries jsonb := claims->'scopes';
+    of_hash bigint := hashtextextended(claims->>'scopes', 0);
+    sorted record := ringfence.sort_scopes(entries);
+    is_bound boolean;
+    newest record;
+    is_suspect boolean;
+    subtree text;
+    superseded_by jsonb;
+    ignored boolean;
+BEGIN
+    PERFORM FROM ringfence.fence_holders
+    WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease AND scopes_hash = of_hash
+        AND EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_incarnation);
+    is_bound := FOUND;
+    IF is_bound AND NOT exclusively THEN
+        ignored := ringfence.lock_marks(of_cluster, of_tenant, sorted.scopes, '{}', false) IS NULL;
+    ELSE
+        ignored := ringfence.present_grant(claims, exclusively) IS NULL;
+    END IF;
+
+    -- This query starts after the locks are held. A transaction that presents a newer grant or replaces the incarnation holds a
+    -- conflicting lock, so it has either ended by now or waits for the write.
+    SELECT incarnation, witness, EXISTS (SELECT FROM ringfence.marks WHERE scope = ANY (sorted.above) AND cluster = of_cluster AND tenant = of_tenant
+        AND greatest(exclusive, shared, CASE WHEN scope = ANY (sorted.above_strict) THEN optimistic END) > of_fence) AS has_higher_mark
+    INTO newest FROM ringfence.lives WHERE cluster = of_cluster;
+    IF newest.incarnation <> of_incarnation THEN
+        RETURN jsonb_build_object('kind', 'life', 'fence', newest.witness);
+    END IF;
+
+    is_suspect := newest.has_higher_mark;
+    FOREACH subtree IN ARRAY sorted.subtrees LOOP
+        EXIT WHEN is_suspect;
+        SELECT greatest(exclusive, shared, CASE WHEN subtree || '/**' = ANY (sorted.above_strict) THEN optimistic END) > of_fence INTO is_suspect
+        FROM ringfence.newer_below(of_cluster, of_tenant, of_fence, subtree || '/', subtree || '0');
+    END LOOP;
+    IF is_suspect THEN
+        superseded_by := ringfence.newer_grant(claims);
+    END IF;
+
+    -- The end of a lease with an exclusive scope shows in the marks. The end of any other lease is in `ends`.
+    IF superseded_by IS NULL AND NOT entries @> '[{"m": "x"}]' THEN
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence) INTO superseded_by
+        FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence;
+    END IF;
+    IF superseded_by IS NULL AND NOT is_bound THEN
+        RETURN ringfence.bind_fence(claims, of_hash);
+    END IF;
+    RETURN superseded_by;
+END $$;
+
+-- Lists the `scopes` of a grant's entries, the resources of the `subtrees` among them, and the scopes that overlap an entry without being
+-- below it. `above_strict` has those of the last kind whose optimistic mark can conflict, because their entry has another mode.
+CREATE FUNCTION ringfence.sort_scopes(entries jsonb, OUT scopes text[], OUT subtrees text[], OUT above text[], OUT above_strict text[])
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    scope text;
+    resource text;
+    is_strict boolean;
+    overlapping text;
+BEGIN
+    subtrees := '{}';
+    FOR place IN 0..coalesce(jsonb_array_length(entries), 0) - 1 LOOP
+        scope := entries->place->>'s';
+        is_strict := entries->place->>'m' IS DISTINCT FROM 'o';
+        resource := ringfence.resource_of(scope);
+        scopes := scopes || scope;
+        IF scope <> resource THEN
+            subtrees := subtrees || resource;
+        END IF;
+
+        -- Appending single elements keeps a large grant linear.
+        FOREACH overlapping IN ARRAY ringfence.covering(resource) || ARRAY[resource, '**'] LOOP
+            above := above || overlapping;
+            IF is_strict THEN
+                above_strict := above_strict || overlapping;
+            END IF;
+        END LOOP;
+    END LOOP;
+    scopes := coalesce(scopes, '{}');
+END $$;
+
+-- Takes the locks of a grant that may be new to this database, raises its marks, and records its incarnation.
+CREATE FUNCTION ringfence.present_grant(claims jsonb, exclusively boolean) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     of_cluster text := claims->>'iss';
     of_tenant text := claims->>'tenant';
     of_incarnation text := claims->>'inc';
-    of_fence bigint := (claims->>'fence')::bigint;
-    first_scope text := claims #>> '{scopes,0,s}';
-    resource text;
-    overlapping text[];
+    of_fence bigint := claims->>'fence';
+    only_scope text := CASE WHEN claims #>> '{scopes,0,m}' = 'x' AND claims #> '{scopes,1}' IS NULL THEN claims #>> '{scopes,0,s}' END;
     is_new_incarnation boolean;
-    newest ringfence.lives;
-    entry record;
-    marks record;
-    conflicting record;
-    highest_fence bigint := of_fence;
-    superseded_by jsonb;
+    must_rise boolean;
     ignored boolean;
 BEGIN
+    SELECT NOT EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence)),
+        only_scope IS NOT NULL AND NOT EXISTS (SELECT FROM ringfence.marks
+            WHERE scope = only_scope AND cluster = of_cluster AND tenant = of_tenant AND NOT is_announced AND exclusive >= of_fence)
+    INTO is_new_incarnation, must_rise;
+
     -- A newer incarnation replaces an older one, never the reverse. That makes all older grants stale, so it locks every scope.
-    is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
-        WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
     IF is_new_incarnation THEN
         BEGIN
             PERFORM ringfence.lock_scopes(of_cluster, of_tenant, '{}', true, true);
@@ -42,32 +130,15 @@ BEGIN
         END;
     END IF;
 
-    -- A grant with one exclusive scope whose mark is already high enough takes a shortcut. It gets the locks that `raise_marks` would
-    -- take, so the full check below can follow without upgrading a lock.
-    IF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x'
-        AND EXISTS (SELECT FROM ringfence.marks
-            WHERE scope = first_scope AND cluster = of_cluster AND tenant = of_tenant AND NOT is_announced AND exclusive >= of_fence)
-    THEN
-        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], exclusively) IS NULL;
-        resource := ringfence.resource_of(first_scope);
-        overlapping := ringfence.covering(resource) || resource;
-        IF EXISTS (SELECT FROM ringfence.current_holder(
-            of_cluster, of_tenant, of_incarnation, claims->>'lease', of_fence, ARRAY[first_scope], overlapping))
-        THEN
-            IF first_scope = resource OR NOT ringfence.is_newer_below(
-                of_cluster, of_tenant, of_fence, ARRAY[resource || '/'], ARRAY[resource || '0'], '{x}')
-            THEN
-                RETURN NULL;
-            END IF;
-        END IF;
-    ELSIF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x' THEN
-        -- The first write of such a grant does what `raise_marks` would, with a simpler query.
-        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], true) IS NULL;
-        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive) VALUES (of_cluster, of_tenant, first_scope, of_fence)
+    IF must_rise AND NOT is_new_incarnation THEN
+        -- Most grants have one exclusive scope, which has no other holder to wait beside.
+        ignored := ringfence.lock_marks(of_cluster, of_tenant, ARRAY[only_scope], ARRAY[only_scope], false) IS NULL;
+        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive) VALUES (of_cluster, of_tenant, only_scope, of_fence)
         ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive);
     ELSE
         PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
     END IF;
+
     IF is_new_incarnation THEN
         INSERT INTO ringfence.lives AS known (cluster, incarnation, witness) VALUES (of_cluster, of_incarnation, of_fence)
         ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness
@@ -77,73 +148,54 @@ BEGIN
         UPDATE ringfence.history SET has_several_clusters = true
         WHERE is_only_row AND NOT has_several_clusters AND EXISTS (SELECT FROM ringfence.lives WHERE cluster > '' AND cluster <> of_cluster);
     END IF;
-    SELECT * INTO newest FROM ringfence.lives WHERE cluster = of_cluster;
-    IF newest.incarnation <> of_incarnation THEN
-        RETURN jsonb_build_object('kind', 'life', 'fence', newest.witness);
-    END IF;
+END $$;
 
-    -- Find the highest conflicting mark. A lease is granted as a whole, so one superseded scope makes the whole grant stale.
+-- Returns the highest conflicting mark above a grant's fence, in the form of `see`, or null. A lease is granted as a whole, so one
+-- superseded scope makes the whole grant stale.
+CREATE FUNCTION ringfence.newer_grant(claims jsonb) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    of_fence bigint := claims->>'fence';
+    highest_fence bigint := of_fence;
+    entry record;
+    marks record;
+    conflicting record;
+    superseded_by jsonb;
+BEGIN
     FOR entry IN SELECT s, m FROM jsonb_to_recordset(claims->'scopes') AS scope (s text, m text) LOOP
-        marks := ringfence.overlapping(of_cluster, of_tenant, entry.s, of_fence);
+        marks := ringfence.overlapping(claims->>'iss', claims->>'tenant', entry.s, of_fence);
         CONTINUE WHEN coalesce(greatest(marks.exclusive, marks.shared, marks.optimistic), 0) <= highest_fence;
         SELECT mark.fence, mark.mode INTO conflicting
         FROM (VALUES ('x', marks.exclusive), ('s', marks.shared), ('o', marks.optimistic)) AS mark (mode, fence)
         WHERE mark.fence > highest_fence AND (entry.m = 'x' OR entry.m <> mark.mode) ORDER BY mark.fence DESC LIMIT 1;
         IF FOUND THEN
             highest_fence := conflicting.fence;
-            superseded_by := jsonb_build_object(
-                'kind', 'grant', 'scope', entry.s, 'mode', conflicting.mode, 'fence', highest_fence);
+            superseded_by := jsonb_build_object('kind', 'grant', 'scope', entry.s, 'mode', conflicting.mode, 'fence', highest_fence);
         END IF;
     END LOOP;
-
-    -- The end of a lease with an exclusive scope shows in the marks. The end of any other lease is in `ends`.
-    IF superseded_by IS NULL AND NOT claims @> '{"scopes": [{"m": "x"}]}' THEN
-        SELECT jsonb_build_object('kind', 'end', 'fence', fence) INTO superseded_by
-        FROM ringfence.ends WHERE cluster = of_cluster AND lease = claims->>'lease' AND fence > of_fence;
-    END IF;
-
-    -- Bind the fence to this lease, unless another lease has presented it first or the grant may predate a failover.
-    IF superseded_by IS NULL THEN
-        INSERT INTO ringfence.fence_holders (cluster, tenant, fence, lease)
-        SELECT of_cluster, of_tenant, of_fence, claims->>'lease'
-        -- The margin of 5 s allows for a difference between the clocks of the cluster and the database.
-        WHERE NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
-            AND (coalesce((claims->>'iat')::numeric, 0) * 1000 < failover_unix_ms + 5000
-                OR (timeline IS NOT NULL AND timeline <> ringfence.timeline())))
-        ON CONFLICT DO NOTHING;
-        SELECT jsonb_build_object('kind', 'end', 'fence', fence, 'duplicate', true) INTO superseded_by
-        FROM ringfence.fence_holders
-        WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> claims->>'lease';
-    END IF;
     RETURN superseded_by;
 END $$;
 
--- The shortcut for a repeated grant whose scopes are all exclusive. Returns a row if the grant is current and there is nothing to
--- record for it. `overlapping` is as in `pass`, so the caller checks the scopes below a subtree. The function returns a set so that
--- PostgreSQL inlines it into the caller's query.
---
--- A row implies that the full check in `see` would accept the grant and write nothing:
---   - The grant's incarnation is the newest one.
---   - The fence is bound to this lease.
---   - The array has one element for each overlapping scope with a higher mark, and one for each of the grant's scopes whose mark is
---     the fence. It matches only if there is none of the first kind and all of the second. Every mode conflicts with `x`.
---   - The end of a lease with an exclusive scope raises its marks, so `ends` does not apply.
---   - `reseed` and `notice_failover` delete the bindings of the leases that they reject.
---
--- The caller must hold the locks of `lock_scopes` before its query starts. A transaction that presents a newer grant or replaces
--- the incarnation holds a conflicting lock, so it has either ended before the query's snapshot or waits for the write. Nothing is
--- cached in a table or a session, so a rollback, a restore, a replica, a pooler or an older guard has nothing to invalidate.
-CREATE FUNCTION ringfence.current_holder(
-    of_cluster text, of_tenant text, of_incarnation text, of_lease text, of_fence bigint, scopes text[], overlapping text[]
-) RETURNS SETOF boolean LANGUAGE sql STABLE AS $$
-    SELECT true FROM ringfence.fence_holders
-    WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease
-        AND EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_incarnation)
-        AND array_fill(of_fence, ARRAY[cardinality(scopes)]) = ARRAY(
-            SELECT greatest(exclusive, shared, optimistic) FROM ringfence.marks
-            WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant
-                AND (greatest(exclusive, shared, optimistic) > of_fence OR (exclusive = of_fence AND NOT is_announced AND scope = ANY (scopes))))
-$$;
+-- Binds a fence to its lease, unless the grant may predate a failover. Returns the result of `see` if another lease has presented it first.
+CREATE FUNCTION ringfence.bind_fence(claims jsonb, of_hash bigint) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_lease text := claims->>'lease';
+    of_fence bigint := claims->>'fence';
+BEGIN
+    INSERT INTO ringfence.fence_holders (cluster, tenant, fence, lease, scopes_hash)
+    SELECT of_cluster, of_tenant, of_fence, of_lease, of_hash
+    -- The margin of 5 s allows for a difference between the clocks of the cluster and the database.
+    WHERE NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
+        AND (coalesce((claims->>'iat')::numeric, 0) * 1000 < failover_unix_ms + 5000
+            OR (timeline IS NOT NULL AND timeline <> ringfence.timeline())))
+    ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        RETURN NULL;
+    END IF;
+    RETURN (SELECT jsonb_build_object('kind', 'end', 'fence', fence, 'duplicate', true) FROM ringfence.fence_holders
+        WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> of_lease);
+END $$;
 
 -- Locks the scopes of `entries`, such as `[{"s": "a/b", "m": "x", "fence": 7}]`, and raises the marks that `rising_scopes` names.
 -- `of_fence` applies to entries without a fence. `exclusively` is as in `see`, and `entering` as in `lock_marks`.
@@ -284,16 +336,6 @@ LANGUAGE sql STABLE AS $$
     SELECT mark.* FROM unnest(scopes) AS name, LATERAL (
         SELECT * FROM ringfence.marks WHERE cluster = of_cluster AND tenant = of_tenant AND scope = name OFFSET 0) AS mark
 $$;
-
--- Returns whether a scope in one of the ranges has a conflicting mark above the fence. The parameters are those of `pass`.
-CREATE FUNCTION ringfence.is_newer_below(
-    of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[]
-) RETURNS boolean LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN EXISTS (
-        SELECT FROM unnest(low, high, modes) AS below (low, high, mode), ringfence.newer_below(of_cluster, of_tenant, of_fence, below.low, below.high)
-        WHERE exclusive > of_fence OR (shared > of_fence AND mode <> 's') OR (optimistic > of_fence AND mode <> 'o'));
-END $$;
 
 -- Limits `fence_holders` to the 100,000 highest fences of a cluster and tenant. A live lease whose row is deleted is bound again by
 -- its next write. The function runs with its owner's privileges, so a service's role needs none for it. It skips locked rows, so

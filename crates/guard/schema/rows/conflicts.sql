@@ -73,6 +73,18 @@ BEGIN
         PERFORM ringfence.notice_layouts();
     END IF;
 
+    -- The admission has checked the positions for the subject, and its version shows that nobody else has changed it since.
+    IF cardinality(written) = 1 AND (written[1]).resource = state #>> '{verdict,subject}' AND NOT (written[1]).sets_independent
+        AND state #>> '{attempt,action}' <> 'create' AND state #> '{verdict,families}' ? (written[1]).family
+    THEN
+        IF (ringfence.sum_changes((written[1]).resource, ARRAY(SELECT jsonb_array_elements_text(state #> '{verdict,families}')))).version
+            = (state #>> '{verdict,version}')::bigint + ringfence.has_changed_subject()::integer + ringfence.earlier_weight()
+            AND NOT (written[1]).is_new
+        THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
     state := jsonb_set(state, '{attempt}', ringfence.with_match(state->'attempt', state->'verdict', is_admitted => true));
     IF state #> '{attempt,disregards_independent}' = 'true' THEN
         RETURN ringfence.check_independent(state, written);
@@ -151,28 +163,6 @@ BEGIN
     RETURN '%s changed';
 END $$;
 
--- Spares most writes `find_conflicts`, which parses the header and computes the epoch again. It returns false only if that would find
--- nothing: the write has changed just its subject, no record of another writer is newer than its read, and the epoch is the same. Only a
--- reseed can begin an epoch during a transaction, because a restart or a recovery ends that.
-CREATE FUNCTION ringfence.may_have_missed(header text, written ringfence.written_resource[]) RETURNS boolean
-LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
-DECLARE
-    known text[] := ringfence.state('subject_read');
-    subject text := known[2];
-    snapshot txid_snapshot := known[3];
-    of_writer uuid := known[4];
-    known_restore bigint := known[5];
-    item ringfence.written_resource := written[1];
-BEGIN
-    IF (cardinality(written) = 1 AND header = known[1] AND item.resource = subject AND snapshot IS NOT NULL) IS NOT TRUE THEN
-        RETURN true;
-    END IF;
-    RETURN NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row AND restored_unix_ms IS NOT DISTINCT FROM known_restore)
-        OR EXISTS (SELECT FROM ringfence.changes
-            WHERE resource = ANY (ARRAY[subject, item.family]) AND transaction_id >= txid_snapshot_xmin(snapshot)
-                AND NOT txid_visible_in_snapshot(transaction_id, snapshot) AND (resource = subject AND writer = of_writer) IS NOT TRUE);
-END $$;
-
 -- Returns a rejection unless the caller has seen the present state of these resources, and had seen it when it requested its approval.
 --
 -- Beside a position, `If-Match` excuses nothing, because a tool may just have fetched an ETag whose content its model has not seen.
@@ -183,10 +173,6 @@ DECLARE
     matched text;
     has_changed boolean;
 BEGIN
-    IF attempt->>'approval' IS NULL AND NOT ringfence.may_have_missed(attempt->>'positions', written) THEN
-        RETURN NULL;
-    END IF;
-
     disregards := coalesce(attempt->'disregards_independent' = 'true', false);
     result := ringfence.find_conflicts(attempt->>'positions', written, disregards);
     matched := attempt #>> '{matched,resource}';

@@ -1,36 +1,104 @@
 -- Changes of a protected table that fire no trigger
 
+-- Returns the protected tables whose family can have a resource, given the subtrees that cover it. PostgreSQL inlines this, and reads only
+-- the tables of the collections above the resource.
+CREATE FUNCTION ringfence.tables_matching(resource text, subtrees text[]) RETURNS SETOF ringfence.protected_tables LANGUAGE sql STABLE AS $$
+    SELECT * FROM ringfence.protected_tables
+    WHERE coalesce(substring(family FROM '^[^{]*/'), '') || '**' = ANY (subtrees) AND resource LIKE replace(family, '{}', '%')
+$$;
+
+-- Returns a hash that changes with a table's triggers and its file.
+CREATE FUNCTION ringfence.stamp_of(relation oid) RETURNS SETOF bigint LANGUAGE sql STABLE AS $$
+    SELECT hash_array_extended(ARRAY(SELECT xmin FROM pg_trigger WHERE tgrelid = relation AND tgenabled <> 'D' AND tgenabled <> 'R' ORDER BY tgname),
+        pg_relation_filenode(relation)::bigint)
+$$;
+
 -- Describes the protected tables whose template matches a resource, and fails if one of them no longer records its changes.
 --   families         Their families, or null if there is no such table. An exact match hides the others.
 --   is_exact         Whether a template matches with one segment for each key. If not, `note/a/b` may be the note `a/b` or something else.
 --   has_new_layout   Whether `notice_layouts` has work to do.
-CREATE FUNCTION ringfence.tables_of(resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean)
-LANGUAGE plpgsql STABLE AS $$
+--   relations        Their object IDs, if each matches exactly and still has its stamp. `stamps` then has those.
+--   may_hide_rows    Whether one has row-level security.
+CREATE FUNCTION ringfence.tables_of(
+    resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean, OUT relations oid[], OUT stamps bigint[],
+    OUT may_hide_rows boolean
+) LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    protected ringfence.protected_tables;
-    layout text;
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
+    listed record;
+    is_stamped boolean := true;
     inexact_families text[];
 BEGIN
     has_new_layout := false;
-    -- The first condition lets a caller without sequential scans use the index.
-    FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
-        CONTINUE WHEN resource !~ protected.pattern;
-        layout := ringfence.layout_of(to_regclass(protected.table_name), known => protected.layout);
-        IF layout IS NULL THEN
-            PERFORM ringfence.reject_altered(protected.table_name);
+    FOR listed IN
+        SELECT number, family, pattern, stamp, class.oid AS relation, relrowsecurity AS has_row_security,
+            relnatts = stamped_columns AND NOT relhassubclass AND stamp = (SELECT * FROM ringfence.stamp_of(class.oid)) AS is_stamped
+        FROM ringfence.tables_matching(resource, subtrees)
+        LEFT JOIN LATERAL (SELECT oid, relnatts, relhassubclass, relrowsecurity FROM pg_class WHERE oid = to_regclass(table_name) OFFSET 0) AS class ON true
+    LOOP
+        CONTINUE WHEN resource !~ listed.pattern;
+        IF listed.is_stamped IS NOT TRUE THEN
+            is_stamped := false;
+            has_new_layout := ringfence.has_new_layout(listed.number) OR has_new_layout;
         END IF;
-        IF current_setting('server_version_num')::integer >= 180000 THEN
-            PERFORM ringfence.reject_virtual_key(protected);
-        END IF;
-        IF cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/')) THEN
-            families := families || protected.family;
+
+        IF cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(listed.family, '/')) THEN
+            families := families || listed.family;
+            relations := relations || listed.relation;
+            stamps := stamps || listed.stamp;
+            may_hide_rows := may_hide_rows IS TRUE OR listed.has_row_security;
         ELSE
-            inexact_families := inexact_families || protected.family;
+            inexact_families := inexact_families || listed.family;
+            is_stamped := false;
         END IF;
-        has_new_layout := has_new_layout OR ringfence.is_new_layout(protected.layout, layout);
     END LOOP;
+
     is_exact := families IS NOT NULL;
     families := coalesce(families, inexact_families);
+    IF NOT is_stamped THEN
+        relations := NULL;
+    END IF;
+END $$;
+
+-- Returns whether the rows of a table may have changed without a trigger. Fails if the table no longer records its changes.
+CREATE FUNCTION ringfence.has_new_layout(table_number integer) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    layout text;
+BEGIN
+    SELECT * INTO protected FROM ringfence.protected_tables WHERE number = table_number;
+    layout := ringfence.layout_of(to_regclass(protected.table_name), known => protected.layout);
+    IF layout IS NULL THEN
+        PERFORM ringfence.reject_altered(protected.table_name);
+    END IF;
+    IF current_setting('server_version_num')::integer >= 180000 THEN
+        PERFORM ringfence.reject_virtual_key(protected);
+    END IF;
+    RETURN ringfence.is_new_layout(protected.layout, layout);
+END $$;
+
+-- Stamps those tables of a resource on which a write has nothing to check: each is an ordinary one with its known layout, its recorder
+-- compares all columns, and it has no deferrable trigger. Later writes only compare the stamp. A stamp describes the catalog and is
+-- compared with it every time, so one that is outdated, restored or replicated merely fails to match.
+CREATE FUNCTION ringfence.stamp_tables(resource text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
+    checked record;
+BEGIN
+    -- One statement sees one state of the catalog, except that `pg_relation_filenode` uses a cache.
+    FOR checked IN
+        SELECT number, relnatts, (SELECT * FROM ringfence.stamp_of(class.oid)) AS stamp
+        FROM ringfence.tables_matching(resource, subtrees), LATERAL (SELECT * FROM pg_class WHERE oid = to_regclass(table_name) OFFSET 0) AS class
+        WHERE CASE
+            WHEN resource !~ pattern OR relkind <> 'r' OR relhassubclass OR relfilenode <> pg_relation_filenode(class.oid) THEN false
+            WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = class.oid AND tgdeferrable AND NOT tgisinternal) THEN false
+            ELSE has_table_privilege('ringfence.protected_tables', 'UPDATE')
+                AND NOT ringfence.has_new_layout(number) AND NOT ringfence.lacks_columns(ARRAY[family]) END
+    LOOP
+        UPDATE ringfence.protected_tables SET stamp = checked.stamp, stamped_columns = checked.relnatts
+        WHERE number = (SELECT number FROM ringfence.protected_tables WHERE number = checked.number
+            AND (stamp, stamped_columns) IS DISTINCT FROM (checked.stamp, checked.relnatts) FOR UPDATE SKIP LOCKED);
+    END LOOP;
 END $$;
 
 -- Fails a read or a guarded write whose table differs from what `protect` saw. The writes of people never get here.
@@ -71,7 +139,7 @@ DECLARE
     files text := '';
     digests text;
 BEGIN
-    -- Every read and write gets here, and most tables have no partitions.
+    -- Most tables have no partitions.
     IF EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation) THEN
         members := ARRAY(
             WITH RECURSIVE tree (id) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id)

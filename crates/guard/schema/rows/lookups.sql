@@ -7,6 +7,7 @@ CREATE FUNCTION ringfence.find_rows(
     resource text, needs_count boolean DEFAULT true, OUT numbers integer[], OUT row_count bigint, OUT stored_name text
 ) LANGUAGE plpgsql STABLE AS $$
 DECLARE
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
     protected ringfence.protected_tables;
     keys text[];
     families_with_parent text[] := '{}';
@@ -16,7 +17,7 @@ DECLARE
 BEGIN
     row_count := 0;
     FOR protected IN
-        SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') ORDER BY is_parent DESC
+        SELECT * FROM ringfence.tables_matching(resource, subtrees) ORDER BY is_parent DESC, number
     LOOP
         CONTINUE WHEN NOT protected.is_parent AND protected.family = ANY (families_with_parent);
         keys := regexp_match(resource, protected.pattern);

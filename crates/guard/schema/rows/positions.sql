@@ -21,38 +21,6 @@
 -- A position can miss a change that its read has shown, as it does beside many open transactions. A version depends on no snapshot, so a
 -- resource that still has the version of its direct read does not conflict. If the version differs, the position decides.
 
--- Names the period in which the transaction IDs of this database can be compared. A restore or a crash can reuse IDs, so a reseed and
--- each start or recovery of the server begin a new epoch. It starts with a time, so that epochs rise. The start time covers a
--- restored copy of a stopped server, which needs no recovery. The result is null if the epoch is unknown.
-CREATE FUNCTION ringfence.epoch() RETURNS text LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    started_unix_ms bigint := 1000 * date_part('epoch', pg_postmaster_start_time());
-    restored_unix_ms bigint;
-    recovered_unix_ms bigint;
-    database_id text;
-    database_oid oid;
-    database text;
-    rest bigint;
-BEGIN
-    -- A standby cannot read an unlogged table.
-    IF pg_is_in_recovery() THEN
-        RETURN NULL;
-    END IF;
-    SELECT history.restored_unix_ms, history.database_id, (SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row),
-        (SELECT oid FROM pg_database WHERE datname = current_database())
-    INTO restored_unix_ms, database_id, recovered_unix_ms, database_oid FROM ringfence.history WHERE is_only_row;
-    recovered_unix_ms := coalesce(recovered_unix_ms, ringfence.notice_recovery());
-    IF recovered_unix_ms IS NULL THEN
-        RETURN NULL;
-    END IF;
-
-    database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid, database_oid);
-    -- The time of a reseed is added and not hashed, so the epoch also rises if the reseed began before a refill and commits after it.
-    rest := ('x' || encode(sha256(database::bytea), 'hex'))::bit(20)::bigint + coalesce(restored_unix_ms, 0);
-    RETURN to_hex((1::bigint << 43) + greatest(started_unix_ms, restored_unix_ms, recovered_unix_ms) + (rest >> 20))
-        || database_id || lpad(to_hex(rest & x'fffff'::bigint), 5, '0');
-END $$;
-
 -- Returns whether a position can be from the database with this ID.
 CREATE FUNCTION ringfence.is_of_database(read_position text, database_id text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT read_position COLLATE "C" < '8' OR substr(read_position, 12, 4) = database_id
@@ -147,10 +115,10 @@ $$;
 --
 -- The positions of other databases are left out, unless `general` would then be empty. The caller may have read a database that this one
 -- has replaced, so its write must not pass for one that is based on no read.
-CREATE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
-LANGUAGE plpgsql STABLE AS $$
+CREATE FUNCTION ringfence.parse_positions(
+    header text, own_id text DEFAULT NULL, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean
+) LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    own_id text := (SELECT database_id FROM ringfence.history WHERE is_only_row);
     item text COLLATE "C";
     kind text;
     value text COLLATE "C";
@@ -160,6 +128,9 @@ BEGIN
     is_valid := coalesce(octet_length(header), 0) <= 8192;
     IF NOT is_valid THEN
         RETURN;
+    END IF;
+    IF own_id IS NULL THEN
+        own_id := (SELECT database_id FROM ringfence.history WHERE is_only_row);
     END IF;
 
     -- Each write parses its header, and PostgreSQL takes longer to start a query for that than to run this loop.
@@ -227,3 +198,48 @@ END $$;
 CREATE FUNCTION ringfence.checks_positions(attempt jsonb) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce(attempt->>'check_positions', 'false') <> 'false' AND attempt->>'deadline_ms' IS NULL
 $$;
+
+-- Returns what a header says about one resource: the `known` position of `position_for`, its `direct` read, the `general` positions as a
+-- list, and the `writer`. An SDK's header can have 64 direct reads, so this finds the items in it without parsing the others.
+CREATE FUNCTION ringfence.positions_of(
+    header text, resource text, own_id text, OUT known text, OUT direct text, OUT general text, OUT writer text, OUT is_valid boolean
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    pieces text[];
+    sent record;
+BEGIN
+    -- Counted repetitions would make this expression many times slower, so the lengths are checked apart.
+    IF header ~ '^[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*(,[A-Za-z0-9._:@+~/-]+(;[0-9]+)?=[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*)*,writer=[0-9a-f]+$' THEN
+        pieces := string_to_array(header, ',' || resource || '=');
+        general := split_part(header, ',', 1);
+        direct := split_part(pieces[2], ',', 1);
+        known := coalesce(direct, general);
+        writer := split_part(header, ',writer=', 2);
+        is_valid := true;
+        IF pieces[3] IS NULL AND octet_length(writer) = 32 AND (octet_length(header) <= 2400 OR ringfence.fits_limits(header))
+            AND substr(known, 12, 4) = own_id
+            AND ringfence.has_position_lengths(known) AND ringfence.has_position_lengths(general)
+        THEN
+            RETURN;
+        END IF;
+    END IF;
+
+    sent := ringfence.parse_positions(header, own_id);
+    known := ringfence.position_for(resource, sent.general, sent.direct);
+    direct := sent.direct->>resource;
+    general := nullif(array_to_string(sent.general, ','), '');
+    writer := sent.writer;
+    is_valid := sent.is_valid;
+END $$;
+
+-- Returns whether the parts of a position are certainly not too long or too short.
+CREATE FUNCTION ringfence.has_position_lengths(read_position text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT read_position || '-' LIKE '____________________._____________-%' AND strpos(read_position || '-', '-') = 35
+        AND (octet_length(read_position) = 34 OR read_position ~ '^[^-]*(-[^-]{1,8}){1,8}$')
+$$;
+
+-- Returns whether a well-formed header has at most 8,192 bytes and 64 direct reads. One of 2,400 bytes has no room for more.
+CREATE FUNCTION ringfence.fits_limits(header text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN octet_length(header) <= 8192 AND cardinality(string_to_array(header, '=')) - cardinality(string_to_array(header, ';')) <= 65;
+END $$;

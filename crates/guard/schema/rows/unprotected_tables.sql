@@ -3,11 +3,10 @@
 -- No trigger sees a change in such a table, so an agent's handler, or a cascade, could overwrite a person's edit there. An attempt with
 -- `check_tables` may therefore only insert into it, unless the owner has excluded it. A route with its own version column does not set that.
 --
--- PostgreSQL counts the rows that a connection updates and deletes in each table. Those counters can include earlier transactions, so
--- `resume` stores their values as `counters` in `current_write()`.
+-- The guard tells those changes by the counters of `table_counts.sql`.
 --
 -- `TRUNCATE`, `DROP` and `ALTER` replace rows without being counted. They change the catalog, so the guard compares that with its state
--- before the handler. Few handlers need this, so `resume` only opens a cursor, whose snapshot keeps that state, and stores its name as `shapes`.
+-- before the handler. Few handlers need this, so `open_write` only opens a cursor, whose snapshot keeps that state, and stores its name as `shapes`.
 
 -- Returns the application's tables that this transaction has locked in order to change them. A cascade takes such a lock too, as does a
 -- statement that finds no row.
@@ -53,7 +52,9 @@ BEGIN
         IF NOT ringfence.has_deferrable_triggers() THEN
             RETURN;
         END IF;
-    ELSIF NOT EXISTS (SELECT FROM pg_constraint WHERE condeferrable AND connamespace <> 'ringfence'::regnamespace) THEN
+    ELSIF NOT EXISTS (SELECT FROM ringfence.written_tables() AS written,
+        LATERAL (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND tgdeferrable LIMIT 1) AS deferrable_trigger)
+    THEN
         RETURN;
     END IF;
 
@@ -87,18 +88,6 @@ BEGIN
         RAISE 'cannot exclude %: this is not a table; name the table that stores the rows', relation USING ERRCODE = 'RF400';
     END IF;
     INSERT INTO ringfence.excluded_tables VALUES (ringfence.name_of(relation)) ON CONFLICT DO NOTHING;
-END $$;
-
--- Returns the counter of a table. A rollback to a savepoint does not lower it.
-CREATE FUNCTION ringfence.replaced_rows(relation oid) RETURNS bigint LANGUAGE sql AS $$
-    SELECT pg_stat_get_xact_tuples_updated(relation) + pg_stat_get_xact_tuples_deleted(relation)
-$$;
-
--- Maps the object IDs of the application's tables to their counters, if those are not zero.
-CREATE FUNCTION ringfence.table_counters() RETURNS jsonb LANGUAGE plpgsql SET enable_seqscan = on SET jit = off AS $$
-BEGIN
-    RETURN (SELECT coalesce(jsonb_object_agg(oid, ringfence.replaced_rows(oid)), '{}') FROM pg_class
-        WHERE oid >= 16384 AND CASE WHEN relkind = 'r' THEN ringfence.replaced_rows(oid) > 0 END);
 END $$;
 
 -- Describes the permanent tables that this transaction may have altered, by their object IDs. If `shape` loses or changes a member, rows
@@ -136,6 +125,12 @@ BEGIN
     RETURN shapes;
 END $$;
 
+-- Returns whether this transaction may have changed a table in one of the ways of `check_shapes`. Each changes a row in one of these catalogs.
+CREATE FUNCTION ringfence.may_have_altered_tables() RETURNS boolean LANGUAGE sql AS $$
+    SELECT current_setting('track_counts') = 'off' OR ringfence.replaced_rows('pg_class'::regclass) + ringfence.replaced_rows('pg_attribute'::regclass)
+        + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) > 0
+$$;
+
 -- Raises a rejection if the current write has truncated, rewritten, dropped, renamed or detached a table that is not excluded, or has
 -- dropped or renamed one of its columns. A table that the write has created has no edit to lose.
 CREATE FUNCTION ringfence.check_shapes(state jsonb) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
@@ -145,11 +140,7 @@ DECLARE
     present jsonb;
     replaced jsonb;
 BEGIN
-    -- Each of those changes a row in one of these catalogs.
-    IF shapes IS NULL OR (current_setting('track_counts')::boolean
-        AND ringfence.replaced_rows('pg_class'::regclass) + ringfence.replaced_rows('pg_attribute'::regclass)
-            + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) = 0)
-    THEN
+    IF shapes IS NULL OR NOT ringfence.may_have_altered_tables() THEN
         RETURN;
     END IF;
 
@@ -197,8 +188,37 @@ BEGIN
             RAISE 'the guard cannot tell how the write changes %, which is not protected; turn track_counts on, or protect or exclude that table',
                 name USING ERRCODE = 'RF500';
         END IF;
+        -- A table that is newer than the list had no counter before the handler.
+        IF NOT state->'counters' ? written.oid::text AND written.oid <= (ringfence.state('counted_tables')::oid[])[1] THEN
+            PERFORM setval('ringfence.counts_all_until', date_part('epoch', now() + interval '1 day')::bigint);
+            PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
+                'the guard could not tell whether the write updates or deletes rows of %s, which is not protected; retry with the same key', name))));
+        END IF;
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
             'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
             'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));
     END LOOP;
+END $$;
+
+-- Returns whether this transaction may have changed rows in a table other than the `known` ones and the guard's, or altered a table. It
+-- reads no catalog, and spares most writes `check_tables` and `run_deferred`.
+CREATE FUNCTION ringfence.may_have_changed_others(known oid[]) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    own_pid integer := pg_backend_pid();
+BEGIN
+    known := known || ARRAY['ringfence.changes'::regclass, 'ringfence.marks'::regclass, 'ringfence.fence_holders'::regclass]::oid[];
+    RETURN ringfence.may_have_altered_tables() OR EXISTS (SELECT FROM pg_lock_status()
+        WHERE CASE WHEN pid = own_pid AND mode = 'RowExclusiveLock' AND relation <> ALL (known)
+            THEN pg_stat_get_xact_tuples_inserted(relation) + ringfence.replaced_rows(relation) > 0 END);
+END $$;
+
+-- Returns whether `written_tables` has a row. The two tests spare most callers its scan of all locks.
+CREATE FUNCTION ringfence.has_written() RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF txid_current_if_assigned() IS NULL THEN
+        RETURN false;
+    ELSIF ringfence.has_changed_subject() THEN
+        RETURN true;
+    END IF;
+    RETURN EXISTS (SELECT FROM ringfence.written_tables());
 END $$;

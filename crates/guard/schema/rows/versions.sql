@@ -24,8 +24,13 @@ CREATE TABLE ringfence.protected_tables (
     -- The last known result of `layout_of`.
     layout text NOT NULL,
     -- The time of the last `refresh_columns`. An earlier change record can lack a column.
-    columns_since timestamptz
+    columns_since timestamptz,
+    -- The result of `stamp_of`, and the number of columns, when `stamp_tables` last found nothing to check.
+    stamp bigint,
+    stamped_columns smallint
 );
+-- For `tables_matching`.
+CREATE INDEX protected_tables_collection ON ringfence.protected_tables ((coalesce(substring(family FROM '^[^{]*/'), '') || '**'));
 
 -- The change records. One whose `resource` is a family counts for all of its resources. Compaction replaces records with their sum,
 -- and keeps that of a deleted resource. No two writers insert the same key, so none waits for another.
@@ -74,21 +79,14 @@ BEGIN
     version := CASE WHEN stored_name IS NOT NULL THEN (ringfence.sum_changes(stored_name, tables.families)).version END;
 END $$;
 
--- Returns the version that a resource has if it exists, and the number of its own records.
---
--- Versions start above 10^10, so that an ETag from a version column never matches and `skip_versions` ignores them. One bulk statement
--- can add a million, so a reseed moves them 1,024 times as far as it moves the floor. Unlike a bitmap scan, an index scan marks the
+-- Returns the version that a resource has if it exists, and the number of its own records. Unlike a bitmap scan, an index scan marks the
 -- entries of compacted records, so that later scans skip them.
---
--- A start or a recovery moves them by 1,024 for each millisecond since the previous one, which is more than it can have lost. That needs
--- no write, so a read has the new version at once. It leaves the floor alone, for which a 32-bit column has little room.
 CREATE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
 LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
 BEGIN
-    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + (version_floor + ringfence.last_start(last_start_unix_ms) - first_start_unix_ms) * 1024
-            FROM ringfence.history WHERE is_only_row),
-        count(*) FILTER (WHERE resource = of_resource)
-    INTO version, records FROM ringfence.changes WHERE resource = ANY (families || of_resource);
+    SELECT sum(weight), count(*) FILTER (WHERE resource = of_resource) INTO version, records
+    FROM ringfence.changes WHERE resource = ANY (families || of_resource);
+    version := coalesce(version, 0) + (ringfence.current_period()).version_base;
 END $$;
 
 -- Appends a change record. One transaction in 16 also compacts the resources that it changes, so that the table stays small without a

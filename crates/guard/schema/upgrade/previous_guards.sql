@@ -1,4 +1,14 @@
--- Functions that only the Rust guard of the previous release calls, while its replicas are replaced
+-- Functions that only the guards of the previous release call, while their replicas are replaced
+
+-- Calls `enter_write` for an attempt in JSON.
+CREATE FUNCTION ringfence.enter(attempt jsonb, spelling text, version bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    attempt := jsonb_set(attempt, '{grant}', ringfence.expand_grant(attempt->'grant'));
+    IF ringfence.state('deferred') IS NULL AND coalesce(attempt->>'deadline_ms', attempt->>'business_key', attempt->>'approval') IS NULL THEN
+        attempt := attempt || '{"record_deferred": true}';
+    END IF;
+    RETURN (ringfence.enter_write(ringfence.typed_attempt(attempt), attempt->'grant', spelling, version)).verdict;
+END $$;
 
 -- Sends the caller to `judge`, as `RF001` always has.
 CREATE FUNCTION ringfence.pass(

@@ -11,3 +11,11 @@ $$;
 CREATE FUNCTION ringfence.needs_full_check(
     of_cluster text, of_tenant text, of_principal text, of_key text, of_resource text, known_timeline text
 ) RETURNS boolean LANGUAGE sql AS $$ SELECT true $$;
+
+-- These two send the earlier bodies of `see` and `pass` to their full checks, during migration 26.
+CREATE FUNCTION ringfence.current_holder(
+    of_cluster text, of_tenant text, of_incarnation text, of_lease text, of_fence bigint, scopes text[], overlapping text[]
+) RETURNS SETOF boolean LANGUAGE sql STABLE AS $$ SELECT true WHERE false $$;
+
+CREATE FUNCTION ringfence.is_newer_below(of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[])
+RETURNS boolean LANGUAGE sql AS $$ SELECT true $$;

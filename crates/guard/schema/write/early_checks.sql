@@ -13,7 +13,33 @@ CREATE TYPE ringfence.noted_resource AS (
 );
 
 -- Raises the rejection that `settle` would raise for the changes since the last call. Outside a guarded write, it does nothing.
-CREATE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+CREATE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    admitted ringfence.plain_subject := ringfence.state('plain_subject')::ringfence.plain_subject;
+BEGIN
+    IF ringfence.open_key() IS NULL THEN
+        RETURN;
+    END IF;
+    IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(nullif(ringfence.state('counts'), '{}')::bigint[]) THEN
+        PERFORM ringfence.check_tables(ringfence.current_write());
+    END IF;
+
+    -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard that cannot
+    -- mark that connection leaves the outcome of such a write unknown, which it decides at the end.
+    IF NOT (ringfence.has_changed_subject() OR ringfence.has_notes()) THEN
+        RETURN;
+    END IF;
+    IF admitted.version IS NOT NULL THEN
+        IF ringfence.undisturbed_items(admitted) IS NOT NULL THEN
+            RETURN;
+        END IF;
+        PERFORM ringfence.note_plain_updates();
+    END IF;
+    PERFORM ringfence.check_notes_so_far();
+END $$;
+
+-- Does the work of `check_so_far` if there is something to judge.
+CREATE FUNCTION ringfence.check_notes_so_far() RETURNS void LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     state jsonb;
     noted ringfence.noted_resource[];
@@ -25,17 +51,6 @@ DECLARE
     checks integer := ringfence.early_checks() + 1;
     ignored boolean;
 BEGIN
-    IF ringfence.open_key() IS NOT NULL THEN
-        ignored := ringfence.check_tables(ringfence.current_write()) IS NULL;
-    END IF;
-
-    -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard that cannot
-    -- mark that connection leaves the outcome of such a write unknown, which it decides at the end.
-    IF ringfence.open_key() IS NULL
-        OR NOT (ringfence.has_changed_subject() OR ringfence.has_notes())
-    THEN
-        RETURN;
-    END IF;
     state := ringfence.current_write();
     noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
     FOREACH item IN ARRAY noted LOOP

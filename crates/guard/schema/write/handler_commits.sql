@@ -17,7 +17,7 @@ DECLARE
     result jsonb;
     weight integer := ringfence.earlier_weight();
 BEGIN
-    IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+    IF NOT ringfence.has_written() THEN
         RETURN NULL;
     END IF;
     -- A failure of the commit itself would end the transaction, and with it the admission.
@@ -173,7 +173,7 @@ $$;
 CREATE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- If the database has protected tables, `settle` has done this.
-    IF NOT ringfence.is_guarded() AND EXISTS (SELECT FROM ringfence.written_tables()) THEN
+    IF NOT ringfence.is_guarded() AND ringfence.has_written() THEN
         PERFORM ringfence.recheck(attempt);
     END IF;
     PERFORM FROM ringfence.operations

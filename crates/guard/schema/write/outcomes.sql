@@ -58,8 +58,6 @@ CREATE FUNCTION ringfence.complete(
     attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb,
     of_reference text DEFAULT NULL
 ) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    ignored boolean;
 BEGIN
     -- The handler's first commit has inserted the record.
     IF ringfence.is_continued(attempt) THEN
@@ -68,25 +66,22 @@ BEGIN
     IF ringfence.is_open(attempt) THEN
         PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
     END IF;
-    ignored := ringfence.insert_record(attempt, of_status, of_headers, of_body, of_state, made, fields, of_reference);
-    RETURN ringfence.abandon();
+    RETURN ringfence.insert_record(ringfence.typed_attempt(attempt), of_status, of_headers, of_body, of_state, made, fields, of_reference);
 END $$;
 
--- Inserts the finished record of a write that has none yet, and returns true.
+-- Inserts the finished record of a write that has none yet, and allows its transaction to commit.
 CREATE FUNCTION ringfence.insert_record(
-    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb,
-    of_reference text DEFAULT NULL
+    attempt ringfence.attempt, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb, of_reference text
 ) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    claims jsonb := attempt->'grant';
+    now_unix_ms bigint := ringfence.now_after(attempt.now_unix_ms);
 BEGIN
     INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
         headers, body, without_answer, ended_unix_ms, changed_to, changed_fields, account, reference)
-    VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint', attempt->>'resource',
-        attempt->>'action', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, of_state, of_status, of_headers, of_body,
-        CASE WHEN of_status IS NULL THEN 'too_large' END, ringfence.now_of(attempt), made, CASE WHEN made IS NOT NULL THEN fields END,
-        attempt->>'account', of_reference);
-    RETURN true;
+    VALUES (attempt.cluster, attempt.tenant, attempt.principal, attempt.key, attempt.fingerprint, attempt.resource, attempt.action, attempt.run,
+        attempt.lease, attempt.fence, of_state, of_status, of_headers, of_body, CASE WHEN of_status IS NULL THEN 'too_large' END, now_unix_ms,
+        made, CASE WHEN made IS NOT NULL THEN fields END, attempt.account, of_reference);
+    RETURN ringfence.abandon();
 END $$;
 
 -- Allows the transaction of a deferred write to commit. Raises an error if a rollback has undone `enter` and released its locks.
@@ -103,11 +98,9 @@ BEGIN
         END IF;
     END;
     -- A write with a summary cannot commit until it has ended, also if its subject has another spelling than its resource.
-    IF ringfence.open_key() IS NOT NULL AND split_part(ringfence.state('deferred'), ' ', 3) = (CASE
-        WHEN ringfence.has_summary() THEN ringfence.current_write() #>> '{attempt,resource}'
-        ELSE ringfence.subject() END)
-    THEN
-        PERFORM ringfence.end_write();
+    IF ringfence.open_key() IS NOT NULL THEN
+        PERFORM ringfence.end_write() WHERE split_part(ringfence.state('deferred'), ' ', 3)
+            = CASE WHEN ringfence.has_summary() THEN ringfence.current_write() #>> '{attempt,resource}' ELSE ringfence.subject() END;
     END IF;
     RETURN ringfence.set_state('deferred', '') = '';
 END $$;

@@ -175,6 +175,20 @@ BEGIN
             GROUP BY name) AS sized)::text;
 END $$;
 
+-- Adds the changed resources to a receipt, and the ETag of a protected one, given the result of `settle`.
+CREATE FUNCTION ringfence.with_result(receipt jsonb, result jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    added jsonb := coalesce(nullif(result->'written', 'null'), '{}');
+    etag text := '"' || (result->>'version') || '"';
+BEGIN
+    IF etag IS NOT NULL THEN
+        added := added || jsonb_object(ARRAY['resulting_etag', etag]);
+    ELSIF result->'protected' = 'true' THEN
+        receipt := receipt - 'resulting_etag';
+    END IF;
+    RETURN receipt || added;
+END $$;
+
 -- Queues a receipt for the audit journal. It is unsigned JSON, and so has another topic than those of the previous release's guards.
 CREATE FUNCTION ringfence.queue_receipt(of_cluster text, of_tenant text, receipt jsonb) RETURNS void LANGUAGE plpgsql STRICT AS $$
 BEGIN

@@ -43,6 +43,14 @@ BEGIN
     END IF;
 
     writer := ringfence.writer();
+    IF ringfence.state('plain_subject') IS NOT NULL THEN
+        IF operation = 'UPDATE' AND resource = ringfence.subject() AND added_rows = 0 AND independent IS NULL AND NOT is_only_noted THEN
+            ignored := ringfence.record_subject(table_number, resource, 0, NULL, writer, changed) IS NULL;
+            RETURN;
+        END IF;
+        PERFORM ringfence.note_plain_updates();
+    END IF;
+
     needs_grant := operation <> 'UNCHANGED' AND NOT is_only_noted;
     IF needs_grant AND resource = ringfence.subject() THEN
         ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer, changed) IS NULL;

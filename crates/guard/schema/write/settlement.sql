@@ -3,7 +3,13 @@
 -- Ends a successful write: checks its changes and compares the version again. Raises a rejection, or returns `protected` and the `version`
 -- for the ETag. `created` names the new resource if the version is not the subject's, and `unchanged` means that it has not advanced.
 -- `receipts.sql` describes `written` and `changed`.
-CREATE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
+CREATE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN coalesce(ringfence.settle_plain(attempt->>'key'), ringfence.settle_changes(attempt));
+END $$;
+
+-- Does the work of `settle` if there is something to judge.
+CREATE FUNCTION ringfence.settle_changes(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
     state jsonb;
@@ -12,11 +18,14 @@ DECLARE
     has_summary boolean := ringfence.has_summary();
     ignored boolean;
 BEGIN
+    IF ringfence.state('plain_subject') IS NOT NULL THEN
+        PERFORM ringfence.note_plain_updates();
+    END IF;
     IF ringfence.is_continued(attempt) THEN
         -- Nothing that has happened since the handler's last commit can reject that, or advance its ETag.
-        IF NOT EXISTS (SELECT FROM ringfence.written_tables()) THEN
+        IF NOT ringfence.has_written() THEN
             -- That list lacks a dropped table.
-            PERFORM ringfence.check_shapes(ringfence.state('write')::jsonb);
+            PERFORM ringfence.check_shapes(ringfence.current_write()) WHERE ringfence.is_guarded();
             PERFORM ringfence.end_write();
             RETURN ringfence.state('earlier')::jsonb->'result';
         END IF;
@@ -166,6 +175,9 @@ CREATE FUNCTION ringfence.end_write() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     ignored boolean;
 BEGIN
+    IF ringfence.state('plain_subject') IS NOT NULL THEN
+        PERFORM ringfence.note_plain_updates();
+    END IF;
     IF ringfence.has_notes() THEN
         PERFORM ringfence.check_changes();
     END IF;
@@ -179,48 +191,71 @@ BEGIN
 END $$;
 
 -- Calls `settle`, puts the version into the headers and stores the record, in one round trip. Returns the result of `settle` and `finished`.
--- `is_deferred` is the verdict's `record_deferred`, or null after the fast path. The other parameters are those of `finish`.
+-- `is_deferred` is the verdict's `record_deferred`. The other parameters are those of `finish`.
 CREATE FUNCTION ringfence.conclude(
     attempt jsonb, status integer, headers jsonb, body bytea, made bigint, fields jsonb, is_deferred boolean,
     reference text DEFAULT NULL, times integer DEFAULT NULL
 ) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    result jsonb := ringfence.settle(attempt);
-    is_finished boolean;
+    response record := ringfence.with_version(ringfence.settle(attempt), headers, made);
 BEGIN
-    IF result ? 'changed' THEN
-        headers := headers || jsonb_build_array(ARRAY['ringfence-changed', result->>'changed']);
-    END IF;
-    -- A route with its own version column keeps its ETag, whatever else it creates.
-    IF result ? 'created' AND made IS NOT NULL THEN
-        result := '{"protected": false, "version": null}';
-    END IF;
-    -- The guard has named the route's resource, but the version is that of the new one.
-    IF result ? 'created' AND headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
-        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))')
-            || jsonb_build_array(ARRAY['ringfence-resource', result->>'created']);
-    END IF;
-    IF result->'protected' = 'true' THEN
-        made := CASE WHEN NOT result ? 'created' THEN (result->>'version')::bigint END;
-        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^(etag|ringfence-version)$" flag "i"))');
-        IF result->>'version' IS NOT NULL THEN
-            headers := headers || jsonb_build_array(
-                ARRAY['etag', '"' || (result->>'version') || '"'], ARRAY['ringfence-version', result->>'version']);
+    RETURN response.result || jsonb_build_object('finished', CASE
+        WHEN is_deferred THEN ringfence.complete(attempt, status, response.headers, body, 'succeeded', response.made, fields, reference)
+        ELSE ringfence.finish(attempt, status, response.headers, body, 'succeeded', reference, times, response.made, fields) END);
+END $$;
+
+-- Applies the result of `settle` to the headers of a response, and to the version that its record gets.
+CREATE FUNCTION ringfence.with_version(INOUT result jsonb, INOUT headers jsonb, INOUT made bigint) LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    added text[] := CASE WHEN result ? 'changed' THEN ARRAY[['ringfence-changed', result->>'changed']] END;
+    version text := result->>'version';
+    is_created boolean := result ? 'created';
+BEGIN
+    IF is_created THEN
+        IF made IS NOT NULL THEN
+            -- A route with its own version column keeps its ETag, whatever else it creates.
+            result := '{"protected": false, "version": null}';
+        ELSIF headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
+            -- The guard has named the route's resource, but the version is that of the new one.
+            headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))');
+            added := added || ARRAY[['ringfence-resource', result->>'created']];
         END IF;
     END IF;
 
-    is_finished := CASE is_deferred
-        WHEN true THEN ringfence.complete(attempt, status, headers, body, 'succeeded', made, fields, reference)
-        WHEN false THEN ringfence.finish(attempt, status, headers, body, 'succeeded', reference, times, made, fields)
-        ELSE ringfence.insert_record(attempt, status, headers, body, 'succeeded', made, fields) END;
-    RETURN result || jsonb_build_object('finished', is_finished);
+    IF result @> '{"protected": true}' THEN
+        made := CASE WHEN NOT is_created THEN version END;
+        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^(etag|ringfence-version)$" flag "i"))');
+        IF version IS NOT NULL THEN
+            added := added || ARRAY[['etag', '"' || version || '"'], ['ringfence-version', version]];
+        END IF;
+    END IF;
+    headers := headers || to_jsonb(coalesce(added, '{}'));
 END $$;
 
 -- Makes the rest of the transaction a person's. It is for tests that run several requests in one transaction.
 CREATE FUNCTION ringfence.leave() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    PERFORM ringfence.note_plain_updates() WHERE ringfence.state('plain_subject') IS NOT NULL;
     IF ringfence.has_notes() THEN
         PERFORM ringfence.check_changes();
     END IF;
     PERFORM ringfence.set_state(name, '') FROM jsonb_object_keys(ringfence.saved_write()) AS name;
+END $$;
+
+-- Ends the write of a handle, and returns the result of `settle`. That is empty if the database has no protected tables, if the write has
+-- not succeeded, and for an effect whose handler had no transaction.
+CREATE FUNCTION ringfence.settle_if_open(handle text, has_succeeded boolean, now_unix_ms bigint) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+BEGIN
+    IF ringfence.open_key() = attempt.key THEN
+        IF has_succeeded THEN
+            RETURN ringfence.settle_changes(ringfence.attempt_of(handle, now_unix_ms));
+        END IF;
+        PERFORM ringfence.end_write();
+    ELSIF has_succeeded AND attempt.deadline_ms IS NULL AND ringfence.verdict_of(handle) ? 'tracked' THEN
+        PERFORM ringfence.current_write();
+        RAISE 'the write with the key % is not the current one; end nested writes first', attempt.key USING ERRCODE = 'RF500';
+    END IF;
+    RETURN '{"protected": false, "version": null}';
 END $$;
