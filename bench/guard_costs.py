@@ -36,19 +36,17 @@ HEADERS = json.dumps([["content-type", "application/json"], ["ringfence-resource
 RECEIPT = json.dumps({f"claim_{number}": uuid.uuid4().hex[:20] for number in range(14)})
 RULES = [{"s": "billing/**", "apr": True}, {"s": "shop/products/**", "a": ["delete"], "apr": True}]
 OPTIONS = {"route": "PUT /products/:id", "account": "bot", "leeway_ms": 5000, "retention_ms": 86400000}
-BEGIN_WRITE = """SELECT verdict::text, handle, current_setting('role') FROM ringfence.begin_write(claims => $1,
-    key => $2, fingerprint => $3, resource => $4, action => $5, positions => $6, route => $7, account => $8,
-    is_protected => true, check_statements => true, check_positions => 'rows')"""
+BEGIN_WRITE = """SELECT verdict::text, handle, current_setting('role') FROM ringfence.begin_write(
+    claims => $1, key => $2, fingerprint => $3, resource => $4, action => $5, positions => $6,
+    route => $7, account => $8, is_protected => true, check_statements => true, check_positions => 'rows')"""
 RESET_ROLE = """SELECT set_config('ringfence_handler.role', current_setting('role'), true),
     set_config('role', 'none', true)"""
 FINISH_WRITE = """SELECT ringfence.finish_write(
     handle => $1, status => 200, headers => $2, body => $3, fields => '[]', receipt => $4)::text"""
+OTHER_TABLE = "CREATE TABLE other_{0} (id integer PRIMARY KEY);"
 GROWTH = {
-    "tables that are not protected": (500, "CREATE TABLE other_{0} (id integer PRIMARY KEY)"),
-    "protected tables": (
-        50,
-        "CREATE TABLE other_{0} (id integer PRIMARY KEY); SELECT ringfence.protect('other_{0}', 'shop/{0}/{{id}}')",
-    ),
+    "tables that are not protected": (500, OTHER_TABLE),
+    "protected tables": (50, OTHER_TABLE + "SELECT ringfence.protect('other_{0}', 'shop/{0}/{{id}}');"),
 }
 fences, row_ids = itertools.count(1), itertools.count(1)
 
@@ -215,7 +213,7 @@ def measure_growth(schemas: list[str], rounds: int) -> None:
             services = {}
             for count in (size, 10 * size):
                 for schema, dsn in databases(postgres, schemas):
-                    postgres.sql(dsn, "".join(f"{statement.format(number)};\n" for number in range(count)))
+                    postgres.sql(dsn, "".join(f"{statement.format(number)}\n" for number in range(count)))
                     services[f"{schema} {count}"] = Service(dsn, schema), Service(dsn, schema)
 
             def measure(name: str, services: dict[str, tuple[Service, Service]] = services) -> float:
