@@ -18,7 +18,7 @@ CREATE TYPE ringfence.attempt AS (
     key text, fingerprint text, other_fingerprints text[], resource text, action text, account text, route text, undecided_route text,
     compare boolean, check_tables boolean, check_statements boolean, atomic boolean,
     positions text, check_positions text, expected_versions jsonb,
-    leeway_ms bigint, retention_ms bigint, now_unix_ms bigint, deadline_ms bigint, is_deferred boolean, options jsonb
+    leeway_ms bigint, retention_ms bigint, now_unix_ms bigint, deadline_ms bigint, is_deferred boolean, document jsonb
 );
 CREATE TYPE ringfence.plain_subject AS (
     families text[], relations oid[], stamps bigint[], weight bigint, version bigint, epoch text, restored_unix_ms bigint
@@ -41,8 +41,8 @@ DROP FUNCTION ringfence.compare_version;
 DROP FUNCTION ringfence.insert_record;
 DROP FUNCTION ringfence.track_passed;
 DROP FUNCTION ringfence.parse_positions;
-DROP FUNCTION ringfence.compare_reads;
 DROP FUNCTION ringfence.last_start;
+DROP FUNCTION ringfence.continue_write;
 DROP FUNCTION ringfence.table_counters;
 DROP FUNCTION ringfence.is_truncated;
 
@@ -60,12 +60,16 @@ END $$;
 
 CREATE FUNCTION ringfence.document_of(attempt ringfence.attempt) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
-    IF attempt.claims IS NULL THEN
-        RETURN attempt.options;
+    IF attempt.document IS NOT NULL THEN
+        RETURN attempt.document;
     END IF;
-    RETURN jsonb_strip_nulls(to_jsonb(attempt) - '{cluster, tenant, principal, run, lease, fence, claims, is_deferred, options}'::text[])
-        || jsonb_build_object('grant', attempt.claims::jsonb, 'leeway_ms', attempt.leeway_ms) || coalesce(attempt.options, '{}')
-        || CASE WHEN attempt.is_deferred THEN '{"record_deferred": true}'::jsonb ELSE '{}' END;
+    RETURN jsonb_strip_nulls(jsonb_build_object('key', attempt.key, 'fingerprint', attempt.fingerprint, 'resource', attempt.resource,
+            'action', attempt.action, 'account', attempt.account, 'other_fingerprints', attempt.other_fingerprints, 'route', attempt.route,
+            'undecided_route', attempt.undecided_route, 'compare', attempt.compare, 'check_tables', attempt.check_tables,
+            'check_statements', attempt.check_statements, 'atomic', attempt.atomic, 'positions', attempt.positions,
+            'check_positions', attempt.check_positions, 'expected_versions', attempt.expected_versions, 'retention_ms', attempt.retention_ms,
+            'now_unix_ms', attempt.now_unix_ms, 'deadline_ms', attempt.deadline_ms, 'record_deferred', nullif(attempt.is_deferred, false)))
+        || concat('{"grant": ', attempt.claims, ', "leeway_ms": ', coalesce(attempt.leeway_ms::text, 'null'), '}')::jsonb;
 END $$;
 
 CREATE FUNCTION ringfence.handle_of(attempt ringfence.attempt, verdict text) RETURNS text LANGUAGE sql STABLE AS $$
@@ -79,8 +83,13 @@ CREATE FUNCTION ringfence.typed_attempt_of(handle text) RETURNS ringfence.attemp
 $$;
 
 CREATE FUNCTION ringfence.attempt_of(handle text, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
 BEGIN
-    RETURN ringfence.document_of(ringfence.typed_attempt_of(handle))
+    IF attempt.deadline_ms IS NULL AND now_unix_ms IS NULL THEN
+        RETURN ringfence.document_of(attempt);
+    END IF;
+    RETURN ringfence.document_of(attempt)
         || jsonb_strip_nulls(jsonb_build_object('deadline_unix_ms', ringfence.verdict_of(handle)->'deadline_unix_ms', 'now_unix_ms', now_unix_ms));
 END $$;
 
@@ -114,6 +123,50 @@ BEGIN
             SELECT coalesce(jsonb_object_agg(counts[place][1], counts[place][2]), '{}')
             FROM CAST(ringfence.state('counts') AS bigint[]) AS counts, generate_subscripts(counts, 1) AS place)) END)::text);
 END $$;
+
+CREATE FUNCTION ringfence.is_guarded() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.depth', true) <> '') IS TRUE
+$$;
+
+CREATE FUNCTION ringfence.open_key() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.open_key', true), '')
+$$;
+
+CREATE FUNCTION ringfence.subject() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.subject', true), '')
+$$;
+
+CREATE FUNCTION ringfence.current_run() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.run', true), '')
+$$;
+
+CREATE FUNCTION ringfence.writer() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.writer', true), '')
+$$;
+
+CREATE FUNCTION ringfence.notes_all_rows() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.checks_positions', true) <> '') IS TRUE
+$$;
+
+CREATE FUNCTION ringfence.has_rules() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.has_rules', true) <> '') IS TRUE
+$$;
+
+CREATE FUNCTION ringfence.has_changed_subject() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.subject_state', true) <> '') IS TRUE
+$$;
+
+CREATE FUNCTION ringfence.has_notes() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.has_unchecked', true) <> '') IS TRUE
+$$;
+
+CREATE FUNCTION ringfence.has_summary() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT current_setting('ringfence.summary', true) IS NOT DISTINCT FROM 'on'
+$$;
+
+CREATE FUNCTION ringfence.is_sealed() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT current_setting('ringfence.summary', true) IS NOT DISTINCT FROM 'closed'
+$$;
 
 CREATE OR REPLACE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
@@ -1804,7 +1857,7 @@ END $$;
 CREATE FUNCTION ringfence.run_stages(attempt ringfence.attempt, claims jsonb, OUT verdict jsonb, OUT handle text)
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    has_options boolean := attempt.options IS NOT NULL;
+    has_options boolean := attempt.document IS NOT NULL;
     superseded_by jsonb;
     past record;
     has_failed_over boolean := false;
@@ -1818,7 +1871,7 @@ BEGIN
         RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
     END IF;
     superseded_by := ringfence.check_fence(claims, attempt.cluster, attempt.tenant, attempt.lease, attempt.fence,
-        attempt.deadline_ms IS NOT NULL OR (attempt.options->>'alone')::boolean IS TRUE);
+        attempt.deadline_ms IS NOT NULL OR (attempt.document->>'alone')::boolean IS TRUE);
     ignored := pg_advisory_xact_lock(ringfence.lock_of_key(attempt.cluster, attempt.tenant, attempt.principal, attempt.key)) IS NULL;
 
     LOOP
@@ -1854,7 +1907,7 @@ BEGIN
             EXIT WHEN verdict ? 'error';
         END IF;
 
-        IF past.has_unresolved OR past.has_several_clusters OR attempt.options->>'business_key' IS NOT NULL THEN
+        IF past.has_unresolved OR past.has_several_clusters OR attempt.document->>'business_key' IS NOT NULL THEN
             verdict := coalesce(ringfence.judge_others(ringfence.document_of(attempt), now_unix_ms, past.has_several_clusters AND earlier_attempts = 0), verdict);
             EXIT WHEN verdict->>'verdict' <> 'permitted';
         END IF;
@@ -1871,7 +1924,7 @@ BEGIN
 
         IF past.has_protected_tables THEN
             reads := CASE WHEN has_options OR claims @> '{"scopes": [{"m": "s"}]}' THEN ringfence.judge_reads(attempt, earlier_attempts > 0)
-                ELSE ringfence.compare_reads(attempt) END;
+                ELSE ringfence.check_reads(attempt) END;
             IF reads.rejection IS NOT NULL THEN
                 verdict := reads.rejection;
                 EXIT;
@@ -2100,53 +2153,70 @@ BEGIN
     ELSIF ringfence.is_continued(attempt) THEN
         PERFORM ringfence.recheck(attempt);
     END IF;
-    PERFORM ringfence.record_commit(attempt, made);
+    RETURN ringfence.store_commit(ringfence.typed_attempt(attempt), (attempt->>'deadline_unix_ms')::bigint, made, result, weight)
+        || jsonb_build_object('write', state, 'latest', CASE WHEN attempt->'compare' IS DISTINCT FROM 'true' THEN ringfence.latest_change(attempt) END);
+END $$;
 
-    RETURN jsonb_build_object('key', attempt->'key', 'write', state, 'result', result, 'weight', weight,
-        'ids', ringfence.earlier_ids() || txid_current(), 'is_closed', ringfence.is_sealed(),
-        'latest', CASE WHEN attempt->'compare' IS DISTINCT FROM 'true' THEN ringfence.latest_change(attempt) END,
-        'deferred', concat_ws(' ', attempt #>> '{grant,iss}', attempt #>> '{grant,tenant}', attempt->>'resource'),
+CREATE FUNCTION ringfence.store_commit(attempt ringfence.attempt, claimed_until bigint, made bigint, result jsonb, weight integer) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    deadline bigint := ringfence.now_after(attempt.now_unix_ms) + 30000;
+    fields jsonb := CASE WHEN made IS NOT NULL THEN '[]' END;
+    is_external boolean := attempt.deadline_ms IS NOT NULL;
+    is_deferred boolean := ringfence.state('deferred') IS NOT NULL;
+    is_stored boolean := false;
+    ignored boolean;
+BEGIN
+    IF is_deferred THEN
+        ignored := ringfence.abandon();
+    END IF;
+    IF is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
+        INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, account,
+            without_answer, deadline_unix_ms, changed_to, changed_fields)
+        VALUES (attempt.cluster, attempt.tenant, attempt.principal, attempt.key, attempt.fingerprint, attempt.resource, attempt.action, attempt.run,
+            attempt.lease, attempt.fence, attempt.account, 'partial', deadline, made, fields)
+        ON CONFLICT DO NOTHING;
+        is_stored := FOUND;
+    END IF;
+
+    IF NOT is_stored THEN
+        UPDATE ringfence.operations SET without_answer = CASE WHEN is_external THEN without_answer ELSE 'partial' END,
+            deadline_unix_ms = CASE WHEN is_external THEN deadline_unix_ms ELSE deadline END, changed_to = made, changed_fields = fields
+        WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key
+            AND state || '' IN ('running', 'unknown') AND (NOT is_external OR deadline_unix_ms = coalesce(claimed_until, deadline_unix_ms));
+        IF NOT FOUND THEN
+            PERFORM ringfence.reject_resolved();
+        END IF;
+    END IF;
+    RETURN jsonb_build_object('key', attempt.key, 'result', result, 'weight', weight, 'ids', ringfence.earlier_ids() || txid_current(),
+        'is_closed', ringfence.is_sealed(), 'deferred', attempt.cluster || ' ' || attempt.tenant || ' ' || attempt.resource,
         'admitted', ringfence.state('admitted'));
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.record_commit(attempt jsonb, made bigint) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    now_unix_ms bigint := ringfence.now_of(attempt);
-    is_external boolean := attempt->>'deadline_ms' IS NOT NULL;
-BEGIN
-    IF ringfence.state('deferred') IS NOT NULL THEN
-        PERFORM ringfence.abandon();
-        PERFORM ringfence.claim(attempt, 1, '{}', now_unix_ms) WHERE NOT ringfence.is_continued(attempt);
-    END IF;
-
-    UPDATE ringfence.operations SET without_answer = CASE WHEN is_external THEN without_answer ELSE 'partial' END,
-        deadline_unix_ms = CASE WHEN is_external THEN deadline_unix_ms ELSE now_unix_ms + 30000 END,
-        changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN '[]'::jsonb END
-    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
-        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown')
-        AND (NOT is_external OR deadline_unix_ms = coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms));
-    IF NOT FOUND THEN
-        PERFORM ringfence.reject_resolved();
-    END IF;
-END $$;
-
-CREATE OR REPLACE FUNCTION ringfence.continue_write(earlier jsonb) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.continue_write(earlier jsonb, handle text DEFAULT NULL) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     state jsonb := nullif(earlier->'write', 'null');
     own_timeout text := current_setting('lock_timeout');
+    attempt ringfence.attempt;
+    ignored boolean;
 BEGIN
     PERFORM ringfence.set_state('continued_key', earlier->>'key'), ringfence.set_state('earlier', (earlier - 'write')::text),
         ringfence.set_state('earlier_ids', translate(earlier->>'ids', '[]', '{}')),
         ringfence.set_state('admitted', coalesce(earlier->>'admitted', '')), ringfence.set_state('deferred', earlier->>'deferred');
     EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
-    IF state IS NULL THEN
-        RETURN;
-    END IF;
 
-    PERFORM ringfence.resume(state->'attempt', state->'verdict');
-    PERFORM ringfence.set_state('write', (ringfence.current_write()
-        || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted',
-            'approved', state->'approved', 'passed_stops', state->'passed_stops')))::text);
+    IF NOT earlier ? 'write' THEN
+        attempt := ringfence.typed_attempt_of(handle);
+        ignored := ringfence.open_write(attempt, coalesce(attempt.claims::jsonb, attempt.document->'grant'), handle, attempt.resource,
+            earlier #>> '{result,written,writer}', NULL);
+    ELSIF state IS NULL THEN
+        RETURN;
+    ELSE
+        PERFORM ringfence.resume(state->'attempt', state->'verdict');
+        PERFORM ringfence.set_state('write', (ringfence.current_write()
+            || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted',
+                'approved', state->'approved', 'passed_stops', state->'passed_stops')))::text);
+    END IF;
     PERFORM ringfence.set_state('lock_timeout', own_timeout), set_config('lock_timeout', own_timeout, true);
 
     IF earlier->'is_closed' = 'true' THEN
@@ -2195,20 +2265,6 @@ BEGIN
         UPDATE ringfence.history SET repeated_commits = repeated_commits || route WHERE is_only_row;
     END IF;
     RETURN (SELECT route = ANY (repeated_commits) FROM ringfence.history WHERE is_only_row);
-END $$;
-
-CREATE OR REPLACE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-    IF NOT ringfence.is_guarded() AND ringfence.has_written() THEN
-        PERFORM ringfence.recheck(attempt);
-    END IF;
-    PERFORM FROM ringfence.operations
-    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
-        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') FOR UPDATE;
-    IF NOT FOUND THEN
-        PERFORM ringfence.reject_resolved();
-    END IF;
-    PERFORM ringfence.abandon(), ringfence.set_state('continued_key', '');
 END $$;
 
 CREATE FUNCTION ringfence.stored_topics(topic text) RETURNS text[] LANGUAGE sql IMMUTABLE AS $$
@@ -2266,7 +2322,7 @@ DECLARE
 BEGIN
     PERFORM ringfence.note_plain_updates() WHERE ringfence.state('plain_subject') IS NOT NULL;
     IF ringfence.open_key() <> attempt.key THEN
-        IF ringfence.has_summary() AND attempt.options->'summary' IS DISTINCT FROM 'true' THEN
+        IF ringfence.has_summary() AND attempt.document->'summary' IS DISTINCT FROM 'true' THEN
             PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
                 'a route with `summary` makes a write to %s, whose route has not promised that a rollback undoes it; '
                 'ask the service''s owner to declare both alike', attempt.resource))));
@@ -2292,27 +2348,51 @@ CREATE OR REPLACE FUNCTION ringfence.finish(
     attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
     of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
     made bigint DEFAULT NULL, fields jsonb DEFAULT NULL
-) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
-DECLARE
-    claims jsonb := attempt->'grant';
+) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF ringfence.is_open(attempt) THEN
         PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
     END IF;
-    IF ringfence.is_continued(attempt) THEN
-        PERFORM ringfence.end_continuation(attempt);
+    RETURN ringfence.update_record(ringfence.typed_attempt(attempt), times, (attempt->>'deadline_unix_ms')::bigint, of_status, of_headers, of_body,
+        of_state, made, fields, of_reference);
+END $$;
+
+CREATE FUNCTION ringfence.update_record(
+    attempt ringfence.attempt, times integer, claimed_until bigint, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint,
+    fields jsonb, of_reference text
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    is_continued boolean := ringfence.state('continued_key') = attempt.key;
+    now_unix_ms bigint := ringfence.now_after(attempt.now_unix_ms);
+    is_updated boolean;
+    ignored boolean;
+BEGIN
+    IF is_continued AND NOT ringfence.is_guarded() THEN
+        PERFORM ringfence.recheck(ringfence.document_of(attempt)) WHERE ringfence.has_written();
     END IF;
+
     UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
         changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
         status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
         body = CASE WHEN of_status IS NOT NULL THEN of_body END,
         without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
-        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END,
+        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN now_unix_ms END,
         continuation = CASE WHEN of_state = 'unknown' THEN continuation END
-    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
-        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
-        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
-    RETURN FOUND;
+    WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key
+        AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce(claimed_until, deadline_unix_ms);
+    is_updated := FOUND;
+    IF is_continued IS NOT TRUE THEN
+        RETURN is_updated;
+    END IF;
+
+    IF NOT is_updated THEN
+        PERFORM ringfence.reject_resolved() WHERE NOT EXISTS (SELECT FROM ringfence.operations WHERE cluster = attempt.cluster
+            AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key AND state || '' IN ('running', 'unknown'));
+    END IF;
+    ignored := ringfence.abandon();
+    ignored := ringfence.set_state('continued_key', '') IS NULL;
+    RETURN is_updated;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.free(attempt jsonb, times integer DEFAULT NULL) RETURNS boolean
@@ -2484,7 +2564,8 @@ BEGIN
     FROM jsonb_object_keys(ringfence.subject_rows()) AS number;
 END $$;
 
-CREATE FUNCTION ringfence.settle_plain(of_key text) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+CREATE FUNCTION ringfence.settle_plain(of_key text, before_commit boolean DEFAULT false) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     admitted ringfence.plain_subject := ringfence.state('plain_subject')::ringfence.plain_subject;
     subject text := ringfence.subject();
@@ -2496,13 +2577,20 @@ BEGIN
         RETURN NULL;
     END IF;
 
+    IF before_commit THEN
+        PERFORM FROM pg_trigger WHERE tgrelid = ANY (admitted.relations) AND tgdeferrable;
+        IF FOUND THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
     ignored := pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0)) IS NULL;
     items := ringfence.undisturbed_items(admitted);
     IF (cardinality(items) <= 128 AND ringfence.fits_receipt(subject)) IS NOT TRUE THEN
         RETURN NULL;
     END IF;
     IF ringfence.may_have_changed_others(admitted.relations) THEN
-        IF ringfence.has_deferrable_triggers() THEN
+        IF before_commit OR ringfence.has_deferrable_triggers() THEN
             RETURN NULL;
         END IF;
         PERFORM ringfence.check_tables(ringfence.current_write());
@@ -2594,7 +2682,7 @@ BEGIN
     RETURN result;
 END $$;
 
-CREATE FUNCTION ringfence.compare_reads(attempt ringfence.attempt) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.check_reads(attempt ringfence.attempt) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
 DECLARE
     is_checked boolean := attempt.check_positions IS NOT NULL;
     is_effect boolean := is_checked AND attempt.deadline_ms IS NOT NULL;
@@ -3067,7 +3155,21 @@ REVOKE EXECUTE ON FUNCTION ringfence.check_at_commit() FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN coalesce(ringfence.settle_plain(attempt->>'key'), ringfence.settle_changes(attempt));
+    RETURN coalesce(ringfence.settle_plain(attempt->>'key'), ringfence.settle_committed(attempt->>'key'), ringfence.settle_changes(attempt));
+END $$;
+
+CREATE FUNCTION ringfence.settle_committed(of_key text) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF ringfence.state('continued_key') IS DISTINCT FROM of_key OR ringfence.has_written() THEN
+        RETURN NULL;
+    END IF;
+    IF ringfence.is_guarded() AND ringfence.may_have_altered_tables() THEN
+        PERFORM ringfence.check_shapes(ringfence.current_write());
+    END IF;
+    ignored := ringfence.end_write() IS NULL;
+    RETURN ringfence.state('earlier')::jsonb->'result';
 END $$;
 
 CREATE FUNCTION ringfence.settle_changes(attempt jsonb) RETURNS jsonb
@@ -3083,11 +3185,6 @@ BEGIN
         PERFORM ringfence.note_plain_updates();
     END IF;
     IF ringfence.is_continued(attempt) THEN
-        IF NOT ringfence.has_written() THEN
-            PERFORM ringfence.check_shapes(ringfence.current_write()) WHERE ringfence.is_guarded();
-            PERFORM ringfence.end_write();
-            RETURN ringfence.state('earlier')::jsonb->'result';
-        END IF;
         PERFORM ringfence.recheck(attempt);
     END IF;
     IF has_summary THEN
@@ -3274,13 +3371,11 @@ BEGIN
     PERFORM ringfence.set_state(name, '') FROM jsonb_object_keys(ringfence.saved_write()) AS name;
 END $$;
 
-CREATE FUNCTION ringfence.settle_if_open(handle text, has_succeeded boolean, now_unix_ms bigint) RETURNS jsonb LANGUAGE plpgsql AS $$
-DECLARE
-    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+CREATE FUNCTION ringfence.settle_if_open(attempt ringfence.attempt, handle text, has_succeeded boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     IF ringfence.open_key() = attempt.key THEN
         IF has_succeeded THEN
-            RETURN ringfence.settle_changes(ringfence.attempt_of(handle, now_unix_ms));
+            RETURN coalesce(ringfence.settle_committed(attempt.key), ringfence.settle_changes(ringfence.attempt_of(handle, attempt.now_unix_ms)));
         END IF;
         PERFORM ringfence.end_write();
     ELSIF has_succeeded AND attempt.deadline_ms IS NULL AND ringfence.verdict_of(handle) ? 'tracked' THEN
@@ -3425,7 +3520,7 @@ BEGIN
     IF rejection->>'error' = 'approval_required' AND has_protected_tables
         AND (attempt->'compare' = 'true' OR (is_external AND attempt->>'check_positions' IN ('true', 'rows')))
     THEN
-        protection := (ringfence.compare_reads(ringfence.typed_attempt(attempt))).rejection;
+        protection := (ringfence.check_reads(ringfence.typed_attempt(attempt))).rejection;
         protection := coalesce(protection, ringfence.check_shared(attempt, is_admitted => false));
         IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
             RETURN protection;
@@ -3445,7 +3540,7 @@ BEGIN
         document := document || '{"positions": ""}';
         attempt := ringfence.typed_attempt(document);
     END IF;
-    reads := ringfence.compare_reads(attempt);
+    reads := ringfence.check_reads(attempt);
     IF needs_writer THEN
         reads.response_position := NULL;
     END IF;
@@ -4376,27 +4471,26 @@ CREATE FUNCTION ringfence.begin_write(
     OUT verdict jsonb, OUT handle text
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    options jsonb;
+    attempt ringfence.attempt;
     entered record;
 BEGIN
     IF claims ? 'groups' THEN
         claims := ringfence.expand_grant(claims);
     END IF;
-    IF num_nonnulls(approval, business_key, further_actions, covers, denied, deadline_ms) > 0
-        OR disregards_independent OR summary OR preview OR alone OR lookup OR may_hold_rows
-    THEN
-        options := jsonb_strip_nulls(jsonb_build_object('approval', approval, 'business_key', business_key, 'further_actions', further_actions,
-            'covers', covers, 'denied', denied, 'disregards_independent', disregards_independent, 'summary', summary, 'preview', preview,
-            'alone', alone, 'lookup', lookup, 'may_hold_rows', may_hold_rows));
-    END IF;
-
-    entered := ringfence.enter_write(ROW(
-        claims->>'iss', claims->>'tenant', claims->>'principal', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, claims::text,
+    attempt := ROW(claims->>'iss', claims->>'tenant', claims->>'principal', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, claims::text,
         key, fingerprint, other_fingerprints, resource, action, account, route, undecided_route,
         is_protected, is_protected, check_statements, atomic, positions, check_positions, to_jsonb(expected_versions),
         leeway_ms, retention_ms, now_unix_ms, deadline_ms,
-        ringfence.state('deferred') IS NULL AND deadline_ms IS NULL AND business_key IS NULL AND options->'approval' IS NULL, options
-    )::ringfence.attempt, claims, coalesce(spelling, resource), own_version);
+        ringfence.state('deferred') IS NULL AND deadline_ms IS NULL AND business_key IS NULL AND nullif(approval, 'null') IS NULL, NULL)::ringfence.attempt;
+    IF num_nonnulls(approval, business_key, further_actions, covers, denied, deadline_ms) > 0
+        OR disregards_independent OR summary OR preview OR alone OR lookup OR may_hold_rows
+    THEN
+        attempt := ringfence.typed_attempt(ringfence.document_of(attempt) || jsonb_strip_nulls(jsonb_build_object('approval', approval,
+            'business_key', business_key, 'further_actions', further_actions, 'covers', covers, 'denied', denied, 'summary', summary,
+            'disregards_independent', disregards_independent, 'preview', preview, 'alone', alone, 'lookup', lookup, 'may_hold_rows', may_hold_rows)));
+    END IF;
+
+    entered := ringfence.enter_write(attempt, claims, coalesce(spelling, resource), own_version);
     verdict := entered.verdict;
     handle := entered.handle;
 END $$;
@@ -4415,14 +4509,21 @@ END $$;
 
 CREATE FUNCTION ringfence.commit_write(handle text, version bigint DEFAULT NULL, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql AS $$
+DECLARE
+    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+    result jsonb := ringfence.settle_plain(attempt.key, before_commit => true);
 BEGIN
-    RETURN ringfence.prepare_commit(ringfence.attempt_of(handle, now_unix_ms), version);
+    IF result IS NULL THEN
+        RETURN ringfence.prepare_commit(ringfence.attempt_of(handle, now_unix_ms), version);
+    END IF;
+    attempt.now_unix_ms := coalesce(now_unix_ms, attempt.now_unix_ms);
+    RETURN ringfence.store_commit(attempt, NULL, version, result, 1);
 END $$;
 
 CREATE FUNCTION ringfence.resume_write(handle text, earlier jsonb DEFAULT NULL) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF earlier IS NOT NULL THEN
-        PERFORM ringfence.continue_write(earlier);
+        PERFORM ringfence.continue_write(earlier, handle);
     ELSIF ringfence.verdict_of(handle) ? 'tracked' THEN
         PERFORM ringfence.resume(ringfence.attempt_of(handle), ringfence.verdict_of(handle));
     END IF;
@@ -4437,6 +4538,7 @@ DECLARE
     attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
     result jsonb;
     response record;
+    verdict jsonb;
     ignored boolean;
 BEGIN
     attempt.now_unix_ms := coalesce(now_unix_ms, attempt.now_unix_ms);
@@ -4444,16 +4546,19 @@ BEGIN
         result := ringfence.settle_plain(attempt.key);
     END IF;
     IF result IS NULL THEN
-        result := ringfence.settle_if_open(handle, state = 'succeeded', now_unix_ms);
+        result := ringfence.settle_if_open(attempt, handle, state = 'succeeded');
     END IF;
 
     response := ringfence.with_version(result, headers, version);
     IF attempt.is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
         ignored := ringfence.insert_record(attempt, status, response.headers, body, state, response.made, fields, reference);
-    ELSIF NOT ringfence.finish(ringfence.attempt_of(handle, now_unix_ms), status, response.headers, body, state, reference,
-        (ringfence.verdict_of(handle)->>'begun')::integer, response.made, fields)
-    THEN
-        PERFORM ringfence.reject_resolved();
+    ELSE
+        verdict := ringfence.verdict_of(handle);
+        IF NOT ringfence.update_record(attempt, (verdict->>'begun')::integer, (verdict->>'deadline_unix_ms')::bigint, status, response.headers, body,
+            state, response.made, fields, reference)
+        THEN
+            PERFORM ringfence.reject_resolved();
+        END IF;
     END IF;
     IF is_deletion THEN
         UPDATE ringfence.operations SET changed_fields = '[]'
@@ -4514,6 +4619,13 @@ CREATE OR REPLACE FUNCTION ringfence.current_holder(
 CREATE OR REPLACE FUNCTION ringfence.is_newer_below(of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[])
 RETURNS boolean LANGUAGE sql AS $$ SELECT true $$;
 
+CREATE OR REPLACE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    reads ringfence.read_check := ringfence.check_reads(ringfence.typed_attempt(attempt));
+BEGIN
+    RETURN coalesce(reads.rejection, ringfence.check_shared(attempt, is_admitted => false), ringfence.members_of(reads));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.now_of(attempt jsonb) RETURNS bigint LANGUAGE sql VOLATILE AS $$
     SELECT ringfence.now_after((attempt->>'now_unix_ms')::bigint)
 $$;
@@ -4524,27 +4636,11 @@ CREATE FUNCTION ringfence.saved_write() RETURNS jsonb LANGUAGE sql STABLE AS $$
         'checks_positions, summary, has_rules}'::text[]) AS name
 $$;
 
-CREATE FUNCTION ringfence.is_guarded() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('depth') IS NOT NULL $$;
-
 CREATE FUNCTION ringfence.write_depth() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT ringfence.state('depth')::integer $$;
-
-CREATE FUNCTION ringfence.open_key() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('open_key') $$;
-
-CREATE FUNCTION ringfence.subject() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('subject') $$;
-
-CREATE FUNCTION ringfence.current_run() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('run') $$;
 
 CREATE FUNCTION ringfence.actor() RETURNS text LANGUAGE sql STABLE AS $$
     SELECT coalesce(left(ringfence.state('actor'), 128), nullif(current_setting('role'), 'none'), session_user)
 $$;
-
-CREATE FUNCTION ringfence.writer() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('writer') $$;
-
-CREATE FUNCTION ringfence.notes_all_rows() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('checks_positions') IS NOT NULL $$;
-
-CREATE FUNCTION ringfence.has_rules() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('has_rules') IS NOT NULL $$;
-
-CREATE FUNCTION ringfence.has_changed_subject() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('subject_state') IS NOT NULL $$;
 
 CREATE FUNCTION ringfence.has_resized_subject() RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT ringfence.state('subject_state') IS NOT DISTINCT FROM 'resized'
@@ -4552,15 +4648,9 @@ $$;
 
 CREATE FUNCTION ringfence.subject_rows() RETURNS jsonb LANGUAGE sql STABLE AS $$ SELECT coalesce(ringfence.state('subject_rows'), '{}')::jsonb $$;
 
-CREATE FUNCTION ringfence.has_notes() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('has_unchecked') IS NOT NULL $$;
-
 CREATE FUNCTION ringfence.has_added_rows() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('has_added') IS NOT NULL $$;
 
 CREATE FUNCTION ringfence.early_checks() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT coalesce(ringfence.state('early_checks')::integer, 0) $$;
-
-CREATE FUNCTION ringfence.has_summary() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('summary') IS NOT DISTINCT FROM 'on' $$;
-
-CREATE FUNCTION ringfence.is_sealed() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('summary') IS NOT DISTINCT FROM 'closed' $$;
 
 CREATE FUNCTION ringfence.changed_rows() RETURNS bigint LANGUAGE sql STABLE AS $$ SELECT ringfence.state('changed_rows')::bigint $$;
 
@@ -4569,6 +4659,12 @@ CREATE OR REPLACE FUNCTION ringfence.is_continued(attempt jsonb) RETURNS boolean
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.earlier_ids() RETURNS bigint[] LANGUAGE sql STABLE AS $$ SELECT coalesce(ringfence.state('earlier_ids')::bigint[], '{}') $$;
+
+CREATE FUNCTION ringfence.is_open(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.open_key() = attempt->>'key' $$;
+
+CREATE OR REPLACE FUNCTION ringfence.earlier_commit() RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN ringfence.state('continued_key') = ringfence.open_key() THEN ringfence.state('earlier')::jsonb END
+$$;
 
 CREATE FUNCTION ringfence.takes_statement_triggers(relation regclass) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT relkind = 'r' AND has_function_privilege('public', 'ringfence.needs_row_trigger(text, regclass)', 'EXECUTE')
@@ -4619,6 +4715,17 @@ CREATE FUNCTION ringfence.may_have_altered_tables() RETURNS boolean LANGUAGE sql
         + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) > 0
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.listed_rows(changes ringfence.row_change[]) RETURNS TABLE (place bigint, item ringfence.row_change, entry jsonb)
+LANGUAGE sql STABLE AS $$
+    SELECT row_number() OVER (ORDER BY ringfence.distance_of(changed, ringfence.subject()), NOT is_parent, ordinal) - 1,
+        changed, ringfence.describe_row(changed, table_name)
+    FROM unnest(changes) AS changed JOIN ringfence.protected_tables ON number = table_number WHERE change IS NOT NULL
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.record_commit(attempt jsonb, made bigint) RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.store_commit(ringfence.typed_attempt(attempt), (attempt->>'deadline_unix_ms')::bigint, made, NULL, 0)
+$$;
+
 CREATE FUNCTION ringfence.close_route(undecided_route text) RETURNS boolean LANGUAGE sql AS $$
     SELECT ringfence.note_repeated_commits(undecided_route)
 $$;
@@ -4631,16 +4738,12 @@ CREATE FUNCTION ringfence.is_claimable(message ringfence.outbox, of_claimant tex
         ELSE coalesce(substring(message.key FROM ' ([0-9]+)$')::bigint, 0) <= now_unix_ms END
 $$;
 
-CREATE FUNCTION ringfence.leave_write() RETURNS void LANGUAGE sql AS $$
-    SELECT ringfence.leave()
+CREATE OR REPLACE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.abandon(), ringfence.set_state('continued_key', '')
 $$;
 
-CREATE OR REPLACE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
-    SELECT folded ~ ('(password([12]|again|confirm|confirmation|digest|repeat|salt)?|passwd|passphrase|secret|token(digest)?|'
-            '(access|api|private|secret|session)key|(apikey|passwd|password|pwd?|secret|token)hash)$')
-        AND folded !~ ('(backward|clientrequest|continuation|continue|cursor|delta|fencing|forward|idempotency|next|page|pagination|paging|'
-            'prev|previous|resume|skip|start|starting|sync)token$')
-    FROM ringfence.folded_name(of_name) AS folded
+CREATE FUNCTION ringfence.leave_write() RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.leave()
 $$;
 
 CREATE FUNCTION ringfence.statement_source(table_number integer, family text, record_one_row text) RETURNS text LANGUAGE sql STABLE AS $$
@@ -4721,17 +4824,12 @@ CREATE FUNCTION ringfence.statement_source(table_number integer, family text, re
         END $body$, table_number, family, 'bulk_' || table_number, record_one_row)
 $$;
 
-CREATE FUNCTION ringfence.is_open(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.open_key() = attempt->>'key' $$;
-
-CREATE OR REPLACE FUNCTION ringfence.earlier_commit() RETURNS jsonb LANGUAGE sql STABLE AS $$
-    SELECT CASE WHEN ringfence.state('continued_key') = ringfence.open_key() THEN ringfence.state('earlier')::jsonb END
-$$;
-
-CREATE OR REPLACE FUNCTION ringfence.listed_rows(changes ringfence.row_change[]) RETURNS TABLE (place bigint, item ringfence.row_change, entry jsonb)
-LANGUAGE sql STABLE AS $$
-    SELECT row_number() OVER (ORDER BY ringfence.distance_of(changed, ringfence.subject()), NOT is_parent, ordinal) - 1,
-        changed, ringfence.describe_row(changed, table_name)
-    FROM unnest(changes) AS changed JOIN ringfence.protected_tables ON number = table_number WHERE change IS NOT NULL
+CREATE OR REPLACE FUNCTION ringfence.is_credential_name(of_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT folded ~ ('(password([12]|again|confirm|confirmation|digest|repeat|salt)?|passwd|passphrase|secret|token(digest)?|'
+            '(access|api|private|secret|session)key|(apikey|passwd|password|pwd?|secret|token)hash)$')
+        AND folded !~ ('(backward|clientrequest|continuation|continue|cursor|delta|fencing|forward|idempotency|next|page|pagination|paging|'
+            'prev|previous|resume|skip|start|starting|sync)token$')
+    FROM ringfence.folded_name(of_name) AS folded
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.rows_added_to_subject(table_numbers integer[]) RETURNS bigint LANGUAGE sql STABLE AS $$
@@ -4748,6 +4846,12 @@ CREATE OR REPLACE FUNCTION ringfence.describe_columns(changes ringfence.row_chan
     WHERE names <> '{}'
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.can_ask_for_resources(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT coalesce(attempt #> '{grant,judges_rows}' = 'true' AND attempt->'summary' IS DISTINCT FROM 'true' AND attempt->>'deadline_ms' IS NULL
+        AND (attempt #>> '{approval,summary}' IS NULL OR ringfence.binds_resources(attempt))
+        AND ringfence.is_open(attempt) AND ringfence.write_depth() = 0, false)
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.has_triggers(relation regclass, table_number integer) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT bool_and(CASE WHEN ringfence.takes_statement_triggers(relation) THEN 6 ELSE 3 END = (
         SELECT count(*) FROM pg_trigger WHERE tgrelid = member AND CASE tgname
@@ -4761,12 +4865,6 @@ CREATE FUNCTION ringfence.is_secret_key(of_relation regclass, of_columns text[],
         WHEN folded !~ '(token|hash|digest|salt)$' OR folded ~ '(^|access|api|auth|bearer|invite|refresh|reset|session)token$' THEN true
         ELSE NOT EXISTS (SELECT FROM ringfence.installed_recorders() WHERE relation = of_relation AND columns @> of_columns) END
     FROM ringfence.folded_name(of_name) AS folded
-$$;
-
-CREATE OR REPLACE FUNCTION ringfence.can_ask_for_resources(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$
-    SELECT coalesce(attempt #> '{grant,judges_rows}' = 'true' AND attempt->'summary' IS DISTINCT FROM 'true' AND attempt->>'deadline_ms' IS NULL
-        AND (attempt #>> '{approval,summary}' IS NULL OR ringfence.binds_resources(attempt))
-        AND ringfence.is_open(attempt) AND ringfence.write_depth() = 0, false)
 $$;
 
 -- END GENERATED

@@ -25,27 +25,26 @@ CREATE FUNCTION ringfence.begin_write(
     OUT verdict jsonb, OUT handle text
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    options jsonb;
+    attempt ringfence.attempt;
     entered record;
 BEGIN
     IF claims ? 'groups' THEN
         claims := ringfence.expand_grant(claims);
     END IF;
-    IF num_nonnulls(approval, business_key, further_actions, covers, denied, deadline_ms) > 0
-        OR disregards_independent OR summary OR preview OR alone OR lookup OR may_hold_rows
-    THEN
-        options := jsonb_strip_nulls(jsonb_build_object('approval', approval, 'business_key', business_key, 'further_actions', further_actions,
-            'covers', covers, 'denied', denied, 'disregards_independent', disregards_independent, 'summary', summary, 'preview', preview,
-            'alone', alone, 'lookup', lookup, 'may_hold_rows', may_hold_rows));
-    END IF;
-
-    entered := ringfence.enter_write(ROW(
-        claims->>'iss', claims->>'tenant', claims->>'principal', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, claims::text,
+    attempt := ROW(claims->>'iss', claims->>'tenant', claims->>'principal', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, claims::text,
         key, fingerprint, other_fingerprints, resource, action, account, route, undecided_route,
         is_protected, is_protected, check_statements, atomic, positions, check_positions, to_jsonb(expected_versions),
         leeway_ms, retention_ms, now_unix_ms, deadline_ms,
-        ringfence.state('deferred') IS NULL AND deadline_ms IS NULL AND business_key IS NULL AND options->'approval' IS NULL, options
-    )::ringfence.attempt, claims, coalesce(spelling, resource), own_version);
+        ringfence.state('deferred') IS NULL AND deadline_ms IS NULL AND business_key IS NULL AND nullif(approval, 'null') IS NULL, NULL)::ringfence.attempt;
+    IF num_nonnulls(approval, business_key, further_actions, covers, denied, deadline_ms) > 0
+        OR disregards_independent OR summary OR preview OR alone OR lookup OR may_hold_rows
+    THEN
+        attempt := ringfence.typed_attempt(ringfence.document_of(attempt) || jsonb_strip_nulls(jsonb_build_object('approval', approval,
+            'business_key', business_key, 'further_actions', further_actions, 'covers', covers, 'denied', denied, 'summary', summary,
+            'disregards_independent', disregards_independent, 'preview', preview, 'alone', alone, 'lookup', lookup, 'may_hold_rows', may_hold_rows)));
+    END IF;
+
+    entered := ringfence.enter_write(attempt, claims, coalesce(spelling, resource), own_version);
     verdict := entered.verdict;
     handle := entered.handle;
 END $$;
@@ -70,15 +69,22 @@ END $$;
 -- has written nothing. `version` is the new one, if the service keeps its own.
 CREATE FUNCTION ringfence.commit_write(handle text, version bigint DEFAULT NULL, now_unix_ms bigint DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql AS $$
+DECLARE
+    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+    result jsonb := ringfence.settle_plain(attempt.key, before_commit => true);
 BEGIN
-    RETURN ringfence.prepare_commit(ringfence.attempt_of(handle, now_unix_ms), version);
+    IF result IS NULL THEN
+        RETURN ringfence.prepare_commit(ringfence.attempt_of(handle, now_unix_ms), version);
+    END IF;
+    attempt.now_unix_ms := coalesce(now_unix_ms, attempt.now_unix_ms);
+    RETURN ringfence.store_commit(attempt, NULL, version, result, 1);
 END $$;
 
 -- Guards a later transaction of a write: with `earlier`, the one after its handler's commit, and otherwise that of a claimed effect.
 CREATE FUNCTION ringfence.resume_write(handle text, earlier jsonb DEFAULT NULL) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF earlier IS NOT NULL THEN
-        PERFORM ringfence.continue_write(earlier);
+        PERFORM ringfence.continue_write(earlier, handle);
     ELSIF ringfence.verdict_of(handle) ? 'tracked' THEN
         PERFORM ringfence.resume(ringfence.attempt_of(handle), ringfence.verdict_of(handle));
     END IF;
@@ -98,6 +104,7 @@ DECLARE
     attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
     result jsonb;
     response record;
+    verdict jsonb;
     ignored boolean;
 BEGIN
     attempt.now_unix_ms := coalesce(now_unix_ms, attempt.now_unix_ms);
@@ -105,16 +112,19 @@ BEGIN
         result := ringfence.settle_plain(attempt.key);
     END IF;
     IF result IS NULL THEN
-        result := ringfence.settle_if_open(handle, state = 'succeeded', now_unix_ms);
+        result := ringfence.settle_if_open(attempt, handle, state = 'succeeded');
     END IF;
 
     response := ringfence.with_version(result, headers, version);
     IF attempt.is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
         ignored := ringfence.insert_record(attempt, status, response.headers, body, state, response.made, fields, reference);
-    ELSIF NOT ringfence.finish(ringfence.attempt_of(handle, now_unix_ms), status, response.headers, body, state, reference,
-        (ringfence.verdict_of(handle)->>'begun')::integer, response.made, fields)
-    THEN
-        PERFORM ringfence.reject_resolved();
+    ELSE
+        verdict := ringfence.verdict_of(handle);
+        IF NOT ringfence.update_record(attempt, (verdict->>'begun')::integer, (verdict->>'deadline_unix_ms')::bigint, status, response.headers, body,
+            state, response.made, fields, reference)
+        THEN
+            PERFORM ringfence.reject_resolved();
+        END IF;
     END IF;
     IF is_deletion THEN
         UPDATE ringfence.operations SET changed_fields = '[]'

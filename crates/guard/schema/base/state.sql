@@ -94,18 +94,26 @@ CREATE FUNCTION ringfence.saved_write() RETURNS jsonb LANGUAGE sql STABLE AS $$
         'checks_positions, summary, has_rules}'::text[]) AS name
 $$;
 
-CREATE FUNCTION ringfence.is_guarded() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('depth') IS NOT NULL $$;
+CREATE FUNCTION ringfence.is_guarded() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.depth', true) <> '') IS TRUE
+$$;
 
 CREATE FUNCTION ringfence.write_depth() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT ringfence.state('depth')::integer $$;
 
-CREATE FUNCTION ringfence.open_key() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('open_key') $$;
+CREATE FUNCTION ringfence.open_key() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.open_key', true), '')
+$$;
 
 -- Returns whether the attempt is the current write, and has not ended. Returns null if no write is open.
 CREATE FUNCTION ringfence.is_open(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.open_key() = attempt->>'key' $$;
 
-CREATE FUNCTION ringfence.subject() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('subject') $$;
+CREATE FUNCTION ringfence.subject() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.subject', true), '')
+$$;
 
-CREATE FUNCTION ringfence.current_run() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('run') $$;
+CREATE FUNCTION ringfence.current_run() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.run', true), '')
+$$;
 
 -- Returns the name of the person who is writing. In a recorder, `current_user` is the function's owner.
 CREATE FUNCTION ringfence.actor() RETURNS text LANGUAGE sql STABLE AS $$
@@ -113,13 +121,21 @@ CREATE FUNCTION ringfence.actor() RETURNS text LANGUAGE sql STABLE AS $$
 $$;
 
 -- Returns the writer ID as a header spells it.
-CREATE FUNCTION ringfence.writer() RETURNS text LANGUAGE sql STABLE AS $$ SELECT ringfence.state('writer') $$;
+CREATE FUNCTION ringfence.writer() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT nullif(current_setting('ringfence.writer', true), '')
+$$;
 
-CREATE FUNCTION ringfence.notes_all_rows() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('checks_positions') IS NOT NULL $$;
+CREATE FUNCTION ringfence.notes_all_rows() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.checks_positions', true) <> '') IS TRUE
+$$;
 
-CREATE FUNCTION ringfence.has_rules() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('has_rules') IS NOT NULL $$;
+CREATE FUNCTION ringfence.has_rules() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.has_rules', true) <> '') IS TRUE
+$$;
 
-CREATE FUNCTION ringfence.has_changed_subject() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('subject_state') IS NOT NULL $$;
+CREATE FUNCTION ringfence.has_changed_subject() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.subject_state', true) <> '') IS TRUE
+$$;
 
 CREATE FUNCTION ringfence.has_resized_subject() RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT ringfence.state('subject_state') IS NOT DISTINCT FROM 'resized'
@@ -127,15 +143,21 @@ $$;
 
 CREATE FUNCTION ringfence.subject_rows() RETURNS jsonb LANGUAGE sql STABLE AS $$ SELECT coalesce(ringfence.state('subject_rows'), '{}')::jsonb $$;
 
-CREATE FUNCTION ringfence.has_notes() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('has_unchecked') IS NOT NULL $$;
+CREATE FUNCTION ringfence.has_notes() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT (current_setting('ringfence.has_unchecked', true) <> '') IS TRUE
+$$;
 
 CREATE FUNCTION ringfence.has_added_rows() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('has_added') IS NOT NULL $$;
 
 CREATE FUNCTION ringfence.early_checks() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT coalesce(ringfence.state('early_checks')::integer, 0) $$;
 
-CREATE FUNCTION ringfence.has_summary() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('summary') IS NOT DISTINCT FROM 'on' $$;
+CREATE FUNCTION ringfence.has_summary() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT current_setting('ringfence.summary', true) IS NOT DISTINCT FROM 'on'
+$$;
 
-CREATE FUNCTION ringfence.is_sealed() RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.state('summary') IS NOT DISTINCT FROM 'closed' $$;
+CREATE FUNCTION ringfence.is_sealed() RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT current_setting('ringfence.summary', true) IS NOT DISTINCT FROM 'closed'
+$$;
 
 CREATE FUNCTION ringfence.changed_rows() RETURNS bigint LANGUAGE sql STABLE AS $$ SELECT ringfence.state('changed_rows')::bigint $$;
 

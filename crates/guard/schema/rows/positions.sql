@@ -194,7 +194,7 @@ BEGIN
 END $$;
 
 -- Returns whether the rows that an attempt changes are checked against its positions. A missing member counts as false. For an external
--- effect that would be too late, so `compare_reads` checks only its resource.
+-- effect that would be too late, so `check_reads` checks only its resource.
 CREATE FUNCTION ringfence.checks_positions(attempt jsonb) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce(attempt->>'check_positions', 'false') <> 'false' AND attempt->>'deadline_ms' IS NULL
 $$;

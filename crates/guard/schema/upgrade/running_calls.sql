@@ -19,3 +19,20 @@ CREATE FUNCTION ringfence.current_holder(
 
 CREATE FUNCTION ringfence.is_newer_below(of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[])
 RETURNS boolean LANGUAGE sql AS $$ SELECT true $$;
+
+-- The earlier body of `judge` calls this, during migration 26.
+CREATE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    reads ringfence.read_check := ringfence.check_reads(ringfence.typed_attempt(attempt));
+BEGIN
+    RETURN coalesce(reads.rejection, ringfence.check_shared(attempt, is_admitted => false), ringfence.members_of(reads));
+END $$;
+
+-- The earlier bodies of `prepare_commit` and `finish` call these two, if a write's later transaction has waited for migration 26.
+CREATE FUNCTION ringfence.record_commit(attempt jsonb, made bigint) RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.store_commit(ringfence.typed_attempt(attempt), (attempt->>'deadline_unix_ms')::bigint, made, NULL, 0)
+$$;
+
+CREATE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.abandon(), ringfence.set_state('continued_key', '')
+$$;

@@ -28,7 +28,7 @@ END $$;
 CREATE FUNCTION ringfence.run_stages(attempt ringfence.attempt, claims jsonb, OUT verdict jsonb, OUT handle text)
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    has_options boolean := attempt.options IS NOT NULL;
+    has_options boolean := attempt.document IS NOT NULL;
     superseded_by jsonb;
     past record;
     has_failed_over boolean := false;
@@ -43,7 +43,7 @@ BEGIN
         RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
     END IF;
     superseded_by := ringfence.check_fence(claims, attempt.cluster, attempt.tenant, attempt.lease, attempt.fence,
-        attempt.deadline_ms IS NOT NULL OR (attempt.options->>'alone')::boolean IS TRUE);
+        attempt.deadline_ms IS NOT NULL OR (attempt.document->>'alone')::boolean IS TRUE);
     ignored := pg_advisory_xact_lock(ringfence.lock_of_key(attempt.cluster, attempt.tenant, attempt.principal, attempt.key)) IS NULL;
 
     LOOP
@@ -83,7 +83,7 @@ BEGIN
         END IF;
 
         -- 4. Has another operation done the same, or does one block the resource?
-        IF past.has_unresolved OR past.has_several_clusters OR attempt.options->>'business_key' IS NOT NULL THEN
+        IF past.has_unresolved OR past.has_several_clusters OR attempt.document->>'business_key' IS NOT NULL THEN
             verdict := coalesce(ringfence.judge_others(ringfence.document_of(attempt), now_unix_ms, past.has_several_clusters AND earlier_attempts = 0), verdict);
             EXIT WHEN verdict->>'verdict' <> 'permitted';
         END IF;
@@ -103,7 +103,7 @@ BEGIN
         -- 7. Has its resource changed since the caller's read?
         IF past.has_protected_tables THEN
             reads := CASE WHEN has_options OR claims @> '{"scopes": [{"m": "s"}]}' THEN ringfence.judge_reads(attempt, earlier_attempts > 0)
-                ELSE ringfence.compare_reads(attempt) END;
+                ELSE ringfence.check_reads(attempt) END;
             IF reads.rejection IS NOT NULL THEN
                 verdict := reads.rejection;
                 EXIT;

@@ -30,36 +30,47 @@ BEGIN
     ELSIF ringfence.is_continued(attempt) THEN
         PERFORM ringfence.recheck(attempt);
     END IF;
-    PERFORM ringfence.record_commit(attempt, made);
-
-    RETURN jsonb_build_object('key', attempt->'key', 'write', state, 'result', result, 'weight', weight,
-        'ids', ringfence.earlier_ids() || txid_current(), 'is_closed', ringfence.is_sealed(),
-        'latest', CASE WHEN attempt->'compare' IS DISTINCT FROM 'true' THEN ringfence.latest_change(attempt) END,
-        'deferred', concat_ws(' ', attempt #>> '{grant,iss}', attempt #>> '{grant,tenant}', attempt->>'resource'),
-        'admitted', ringfence.state('admitted'));
+    RETURN ringfence.store_commit(ringfence.typed_attempt(attempt), (attempt->>'deadline_unix_ms')::bigint, made, result, weight)
+        || jsonb_build_object('write', state, 'latest', CASE WHEN attempt->'compare' IS DISTINCT FROM 'true' THEN ringfence.latest_change(attempt) END);
 END $$;
 
--- Stores the `running` record of a write that is about to commit, and allows that commit.
-CREATE FUNCTION ringfence.record_commit(attempt jsonb, made bigint) RETURNS void LANGUAGE plpgsql AS $$
+-- Stores the `running` record of a write that is about to commit, and allows that commit. `claimed_until` identifies the claim of an effect.
+-- Returns the argument of `continue_write`, with the `result` of `settle` and the `weight` of the write's changes to its subject.
+CREATE FUNCTION ringfence.store_commit(attempt ringfence.attempt, claimed_until bigint, made bigint, result jsonb, weight integer) RETURNS jsonb
+LANGUAGE plpgsql AS $$
 DECLARE
-    now_unix_ms bigint := ringfence.now_of(attempt);
-    is_external boolean := attempt->>'deadline_ms' IS NOT NULL;
+    -- A retry waits until the deadline, and is then told that the outcome is unknown. A slower handler can still finish.
+    deadline bigint := ringfence.now_after(attempt.now_unix_ms) + 30000;
+    fields jsonb := CASE WHEN made IS NOT NULL THEN '[]' END;
+    is_external boolean := attempt.deadline_ms IS NOT NULL;
+    is_deferred boolean := ringfence.state('deferred') IS NOT NULL;
+    is_stored boolean := false;
+    ignored boolean;
 BEGIN
-    IF ringfence.state('deferred') IS NOT NULL THEN
-        PERFORM ringfence.abandon();
-        PERFORM ringfence.claim(attempt, 1, '{}', now_unix_ms) WHERE NOT ringfence.is_continued(attempt);
+    IF is_deferred THEN
+        ignored := ringfence.abandon();
+    END IF;
+    IF is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
+        INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, account,
+            without_answer, deadline_unix_ms, changed_to, changed_fields)
+        VALUES (attempt.cluster, attempt.tenant, attempt.principal, attempt.key, attempt.fingerprint, attempt.resource, attempt.action, attempt.run,
+            attempt.lease, attempt.fence, attempt.account, 'partial', deadline, made, fields)
+        ON CONFLICT DO NOTHING;
+        is_stored := FOUND;
     END IF;
 
-    -- A retry waits until the deadline, and is then told that the outcome is unknown. A slower handler can still finish.
-    UPDATE ringfence.operations SET without_answer = CASE WHEN is_external THEN without_answer ELSE 'partial' END,
-        deadline_unix_ms = CASE WHEN is_external THEN deadline_unix_ms ELSE now_unix_ms + 30000 END,
-        changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN '[]'::jsonb END
-    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
-        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown')
-        AND (NOT is_external OR deadline_unix_ms = coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms));
-    IF NOT FOUND THEN
-        PERFORM ringfence.reject_resolved();
+    IF NOT is_stored THEN
+        UPDATE ringfence.operations SET without_answer = CASE WHEN is_external THEN without_answer ELSE 'partial' END,
+            deadline_unix_ms = CASE WHEN is_external THEN deadline_unix_ms ELSE deadline END, changed_to = made, changed_fields = fields
+        WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key
+            AND state || '' IN ('running', 'unknown') AND (NOT is_external OR deadline_unix_ms = coalesce(claimed_until, deadline_unix_ms));
+        IF NOT FOUND THEN
+            PERFORM ringfence.reject_resolved();
+        END IF;
     END IF;
+    RETURN jsonb_build_object('key', attempt.key, 'result', result, 'weight', weight, 'ids', ringfence.earlier_ids() || txid_current(),
+        'is_closed', ringfence.is_sealed(), 'deferred', attempt.cluster || ' ' || attempt.tenant || ' ' || attempt.resource,
+        'admitted', ringfence.state('admitted'));
 END $$;
 
 CREATE FUNCTION ringfence.reject_resolved() RETURNS void LANGUAGE plpgsql AS $$
@@ -69,24 +80,32 @@ BEGIN
 END $$;
 
 -- Continues a write in the transaction after its commit. It takes no lock, because the handler may now wait for a provider.
-CREATE FUNCTION ringfence.continue_write(earlier jsonb) RETURNS void LANGUAGE plpgsql AS $$
+-- A plain write has established nothing beyond its `handle`, so `earlier` then lacks `write`.
+CREATE FUNCTION ringfence.continue_write(earlier jsonb, handle text DEFAULT NULL) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     state jsonb := nullif(earlier->'write', 'null');
     own_timeout text := current_setting('lock_timeout');
+    attempt ringfence.attempt;
+    ignored boolean;
 BEGIN
     PERFORM ringfence.set_state('continued_key', earlier->>'key'), ringfence.set_state('earlier', (earlier - 'write')::text),
         ringfence.set_state('earlier_ids', translate(earlier->>'ids', '[]', '{}')),
         ringfence.set_state('admitted', coalesce(earlier->>'admitted', '')), ringfence.set_state('deferred', earlier->>'deferred');
     -- As after `enter`, this fails a commit that has not passed the checks.
     EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
-    IF state IS NULL THEN
-        RETURN;
-    END IF;
 
-    PERFORM ringfence.resume(state->'attempt', state->'verdict');
-    PERFORM ringfence.set_state('write', (ringfence.current_write()
-        || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted',
-            'approved', state->'approved', 'passed_stops', state->'passed_stops')))::text);
+    IF NOT earlier ? 'write' THEN
+        attempt := ringfence.typed_attempt_of(handle);
+        ignored := ringfence.open_write(attempt, coalesce(attempt.claims::jsonb, attempt.document->'grant'), handle, attempt.resource,
+            earlier #>> '{result,written,writer}', NULL);
+    ELSIF state IS NULL THEN
+        RETURN;
+    ELSE
+        PERFORM ringfence.resume(state->'attempt', state->'verdict');
+        PERFORM ringfence.set_state('write', (ringfence.current_write()
+            || jsonb_strip_nulls(jsonb_build_object('created', state->'created', 'inserted', state->'inserted',
+                'approved', state->'approved', 'passed_stops', state->'passed_stops')))::text);
+    END IF;
     -- Yielding to a person would now leave half a write, so this one waits for its locks as a person does.
     PERFORM ringfence.set_state('lock_timeout', own_timeout), set_config('lock_timeout', own_timeout, true);
 
@@ -168,22 +187,6 @@ CREATE FUNCTION ringfence.lack_of_atomic(route text) RETURNS jsonb LANGUAGE sql 
         'its option `atomic`: to true, which undoes all its commits together, or to false, which keeps them real. True is wrong if the '
         'handler has an effect outside the database, such as a payment or a mail', route)))
 $$;
-
--- Allows the last transaction of a continued write to commit. `finish` calls it.
-CREATE FUNCTION ringfence.end_continuation(attempt jsonb) RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-    -- If the database has protected tables, `settle` has done this.
-    IF NOT ringfence.is_guarded() AND ringfence.has_written() THEN
-        PERFORM ringfence.recheck(attempt);
-    END IF;
-    PERFORM FROM ringfence.operations
-    WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
-        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') FOR UPDATE;
-    IF NOT FOUND THEN
-        PERFORM ringfence.reject_resolved();
-    END IF;
-    PERFORM ringfence.abandon(), ringfence.set_state('continued_key', '');
-END $$;
 
 -- Ends a write that has failed after its guard sent a commit. A status is the handler's own 4xx, which retries then get. Without one,
 -- the outcome is unknown. Returns the state of the record, or null if there is none, because that commit has failed.

@@ -1,6 +1,6 @@
 -- Marking a transaction as that of a write to protected tables
 
--- Begins the state of a permitted write, which may be nested in another. `subject`, `writer` and `plain` are from `compare_reads`.
+-- Begins the state of a permitted write, which may be nested in another. `subject`, `writer` and `plain` are from `check_reads`.
 CREATE FUNCTION ringfence.open_write(
     attempt ringfence.attempt, claims jsonb, handle text, subject text, writer text, plain ringfence.plain_subject
 ) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -51,7 +51,7 @@ DECLARE
 BEGIN
     PERFORM ringfence.note_plain_updates() WHERE ringfence.state('plain_subject') IS NOT NULL;
     IF ringfence.open_key() <> attempt.key THEN
-        IF ringfence.has_summary() AND attempt.options->'summary' IS DISTINCT FROM 'true' THEN
+        IF ringfence.has_summary() AND attempt.document->'summary' IS DISTINCT FROM 'true' THEN
             PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
                 'a route with `summary` makes a write to %s, whose route has not promised that a rollback undoes it; '
                 'ask the service''s owner to declare both alike', attempt.resource))));

@@ -11,28 +11,54 @@ CREATE FUNCTION ringfence.finish(
     attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
     of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
     made bigint DEFAULT NULL, fields jsonb DEFAULT NULL
-) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
-DECLARE
-    claims jsonb := attempt->'grant';
+) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF ringfence.is_open(attempt) THEN
         PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
     END IF;
-    IF ringfence.is_continued(attempt) THEN
-        PERFORM ringfence.end_continuation(attempt);
+    RETURN ringfence.update_record(ringfence.typed_attempt(attempt), times, (attempt->>'deadline_unix_ms')::bigint, of_status, of_headers, of_body,
+        of_state, made, fields, of_reference);
+END $$;
+
+-- Does the work of `finish` for a write that has been checked. After a handler's own commit, it also allows the last transaction to commit.
+CREATE FUNCTION ringfence.update_record(
+    attempt ringfence.attempt, times integer, claimed_until bigint, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint,
+    fields jsonb, of_reference text
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    is_continued boolean := ringfence.state('continued_key') = attempt.key;
+    now_unix_ms bigint := ringfence.now_after(attempt.now_unix_ms);
+    is_updated boolean;
+    ignored boolean;
+BEGIN
+    -- If the database has protected tables, `settle` has done this.
+    IF is_continued AND NOT ringfence.is_guarded() THEN
+        PERFORM ringfence.recheck(ringfence.document_of(attempt)) WHERE ringfence.has_written();
     END IF;
+
     -- `|| ''` keeps the planner from searching `operations_unresolved`, which has an entry for every recent write.
     UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
         changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
         status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
         body = CASE WHEN of_status IS NOT NULL THEN of_body END,
         without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
-        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END,
+        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN now_unix_ms END,
         continuation = CASE WHEN of_state = 'unknown' THEN continuation END
-    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
-        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
-        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
-    RETURN FOUND;
+    WHERE cluster = attempt.cluster AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key
+        AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce(claimed_until, deadline_unix_ms);
+    is_updated := FOUND;
+    IF is_continued IS NOT TRUE THEN
+        RETURN is_updated;
+    END IF;
+
+    IF NOT is_updated THEN
+        PERFORM ringfence.reject_resolved() WHERE NOT EXISTS (SELECT FROM ringfence.operations WHERE cluster = attempt.cluster
+            AND tenant = attempt.tenant AND principal = attempt.principal AND key = attempt.key AND state || '' IN ('running', 'unknown'));
+    END IF;
+    ignored := ringfence.abandon();
+    ignored := ringfence.set_state('continued_key', '') IS NULL;
+    RETURN is_updated;
 END $$;
 
 -- Deletes the record of an attempt that had no effect, so that its key can be used again. It identifies the attempt and returns

@@ -4,7 +4,7 @@
 -- the later checks have nothing to judge for as long as its version has risen only by the write's own change. PostgreSQL sets up every
 -- expression that a transaction reaches, so asking that one question is much cheaper than running the checks.
 --
--- `compare_reads` describes such a subject, and the setting `plain_subject` keeps that. Meanwhile the triggers take no notes of its updates.
+-- `check_reads` describes such a subject, and the setting `plain_subject` keeps that. Meanwhile the triggers take no notes of its updates.
 -- Any other change or any doubt calls `note_plain_updates`, which makes up for the notes, and leaves the write to the ordinary checks.
 
 -- `weight` is the sum of the change records at the admission. The other members are from `tables_of` and `current_period`.
@@ -64,7 +64,9 @@ BEGIN
 END $$;
 
 -- Ends a plain write in which there is nothing to judge, and returns the result of `settle`. Returns null for any other write.
-CREATE FUNCTION ringfence.settle_plain(of_key text) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+-- `before_commit` also leaves out one that may have deferred constraints to run.
+CREATE FUNCTION ringfence.settle_plain(of_key text, before_commit boolean DEFAULT false) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     admitted ringfence.plain_subject := ringfence.state('plain_subject')::ringfence.plain_subject;
     subject text := ringfence.subject();
@@ -76,6 +78,13 @@ BEGIN
         RETURN NULL;
     END IF;
 
+    IF before_commit THEN
+        PERFORM FROM pg_trigger WHERE tgrelid = ANY (admitted.relations) AND tgdeferrable;
+        IF FOUND THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
     -- As in `lock_resources`, a large write has either committed before the question, or waits for this one.
     ignored := pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0)) IS NULL;
     items := ringfence.undisturbed_items(admitted);
@@ -84,7 +93,7 @@ BEGIN
         RETURN NULL;
     END IF;
     IF ringfence.may_have_changed_others(admitted.relations) THEN
-        IF ringfence.has_deferrable_triggers() THEN
+        IF before_commit OR ringfence.has_deferrable_triggers() THEN
             RETURN NULL;
         END IF;
         PERFORM ringfence.check_tables(ringfence.current_write());

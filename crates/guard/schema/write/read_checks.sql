@@ -94,7 +94,7 @@ BEGIN
     RETURN result;
 END $$;
 
--- The result of `compare_reads`. The first fields are those of `admitted_resource`. If the attempt has positions, `response_position` is the
+-- The result of `check_reads`. The first fields are those of `admitted_resource`. If the attempt has positions, `response_position` is the
 -- header for its response. `plain` is set if they have been checked for an existing resource.
 CREATE TYPE ringfence.read_check AS (
     rejection jsonb, subject text, families text[], version bigint, sum bigint, writer text, response_position text,
@@ -103,7 +103,7 @@ CREATE TYPE ringfence.read_check AS (
 
 -- Checks the attempt's version and positions for its own resource. That keeps a stale write from its handler and its approver, and
 -- covers an ORM that skips the UPDATE because a person has set the same value.
-CREATE FUNCTION ringfence.compare_reads(attempt ringfence.attempt) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.check_reads(attempt ringfence.attempt) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
 DECLARE
     is_checked boolean := attempt.check_positions IS NOT NULL;
     is_effect boolean := is_checked AND attempt.deadline_ms IS NOT NULL;

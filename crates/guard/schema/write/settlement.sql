@@ -5,7 +5,24 @@
 -- `receipts.sql` describes `written` and `changed`.
 CREATE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN coalesce(ringfence.settle_plain(attempt->>'key'), ringfence.settle_changes(attempt));
+    RETURN coalesce(ringfence.settle_plain(attempt->>'key'), ringfence.settle_committed(attempt->>'key'), ringfence.settle_changes(attempt));
+END $$;
+
+-- Ends a write that has changed nothing since its handler's last commit, and returns the result of that. Nothing that has happened since can
+-- reject it, or advance its ETag. Returns null for any other write.
+CREATE FUNCTION ringfence.settle_committed(of_key text) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF ringfence.state('continued_key') IS DISTINCT FROM of_key OR ringfence.has_written() THEN
+        RETURN NULL;
+    END IF;
+    -- A dropped table does not count as written.
+    IF ringfence.is_guarded() AND ringfence.may_have_altered_tables() THEN
+        PERFORM ringfence.check_shapes(ringfence.current_write());
+    END IF;
+    ignored := ringfence.end_write() IS NULL;
+    RETURN ringfence.state('earlier')::jsonb->'result';
 END $$;
 
 -- Does the work of `settle` if there is something to judge.
@@ -22,13 +39,6 @@ BEGIN
         PERFORM ringfence.note_plain_updates();
     END IF;
     IF ringfence.is_continued(attempt) THEN
-        -- Nothing that has happened since the handler's last commit can reject that, or advance its ETag.
-        IF NOT ringfence.has_written() THEN
-            -- That list lacks a dropped table.
-            PERFORM ringfence.check_shapes(ringfence.current_write()) WHERE ringfence.is_guarded();
-            PERFORM ringfence.end_write();
-            RETURN ringfence.state('earlier')::jsonb->'result';
-        END IF;
         PERFORM ringfence.recheck(attempt);
     END IF;
     IF has_summary THEN
@@ -244,13 +254,11 @@ END $$;
 
 -- Ends the write of a handle, and returns the result of `settle`. That is empty if the database has no protected tables, if the write has
 -- not succeeded, and for an effect whose handler had no transaction.
-CREATE FUNCTION ringfence.settle_if_open(handle text, has_succeeded boolean, now_unix_ms bigint) RETURNS jsonb LANGUAGE plpgsql AS $$
-DECLARE
-    attempt ringfence.attempt := ringfence.typed_attempt_of(handle);
+CREATE FUNCTION ringfence.settle_if_open(attempt ringfence.attempt, handle text, has_succeeded boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     IF ringfence.open_key() = attempt.key THEN
         IF has_succeeded THEN
-            RETURN ringfence.settle_changes(ringfence.attempt_of(handle, now_unix_ms));
+            RETURN coalesce(ringfence.settle_committed(attempt.key), ringfence.settle_changes(ringfence.attempt_of(handle, attempt.now_unix_ms)));
         END IF;
         PERFORM ringfence.end_write();
     ELSIF has_succeeded AND attempt.deadline_ms IS NULL AND ringfence.verdict_of(handle) ? 'tracked' THEN

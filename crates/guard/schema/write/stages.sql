@@ -149,7 +149,7 @@ BEGIN
     IF rejection->>'error' = 'approval_required' AND has_protected_tables
         AND (attempt->'compare' = 'true' OR (is_external AND attempt->>'check_positions' IN ('true', 'rows')))
     THEN
-        protection := (ringfence.compare_reads(ringfence.typed_attempt(attempt))).rejection;
+        protection := (ringfence.check_reads(ringfence.typed_attempt(attempt))).rejection;
         protection := coalesce(protection, ringfence.check_shared(attempt, is_admitted => false));
         IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
             RETURN protection;
@@ -158,7 +158,7 @@ BEGIN
     RETURN coalesce(rejection, verdict || jsonb_build_object('approval', approval));
 END $$;
 
--- Does the work of `compare_reads` for an attempt with options or shared scopes, and adds the checks that those need.
+-- Does the work of `check_reads` for an attempt with options or shared scopes, and adds the checks that those need.
 CREATE FUNCTION ringfence.judge_reads(attempt ringfence.attempt, is_retry boolean) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
 DECLARE
     document jsonb := ringfence.document_of(attempt);
@@ -171,7 +171,7 @@ BEGIN
         document := document || '{"positions": ""}';
         attempt := ringfence.typed_attempt(document);
     END IF;
-    reads := ringfence.compare_reads(attempt);
+    reads := ringfence.check_reads(attempt);
     IF needs_writer THEN
         reads.response_position := NULL;
     END IF;
