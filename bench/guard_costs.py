@@ -128,19 +128,19 @@ def databases(postgres: Postgres, schemas: list[str]) -> Iterator[tuple[str, str
         yield schema, dsn
 
 
-def mean_cost(
+def median_cost(
     service: Service, reader: Service, meter: Callable[[], float], writes: int, shape: str = ""
 ) -> float:
-    """Each write follows its own read, which is not counted."""
-    total = 0.0
+    """Each write follows its own read, which is not counted. The median leaves out a compaction."""
+    costs = []
     for _ in range(writes):
         positions = service.read(reader, is_direct=shape != "After a listing")
         if shape == "A lease's first write":
             service.claims = service.new_lease()
         before = meter()
         service.write(positions)
-        total += meter() - before
-    return total / writes
+        costs.append(meter() - before)
+    return statistics.median(costs)
 
 
 def print_row(title: str, costs: dict[str, float], unit: str) -> None:
@@ -167,8 +167,8 @@ def count_instructions(schemas: list[str], shapes: int) -> None:
             for schema, dsn in dsns.items():
                 service = Service(dsn, schema, **options)
                 meter = partial(postgres.instructions, service.database)
-                mean_cost(service, readers[schema], meter, 7, title)
-                costs[schema] = mean_cost(service, readers[schema], meter, 8, title) / 1e6
+                median_cost(service, readers[schema], meter, 6, title)
+                costs[schema] = median_cost(service, readers[schema], meter, 5, title) / 1e6
             print_row(title, costs, "M")
 
 
@@ -187,10 +187,10 @@ def measure_cpu(schemas: list[str], rounds: int) -> None:
             service, known = Service(dsns[schema], schema), pools[schema][0]
             service.row_id, service.resource, service.claims = known.row_id, known.resource, known.claims
             with service.database:
-                return mean_cost(service, readers[schema], service.cpu_ms, 1)
+                return median_cost(service, readers[schema], service.cpu_ms, 1)
 
         def one_connection(schema: str) -> float:
-            return mean_cost(pools[schema][0], readers[schema], pools[schema][0].cpu_ms, 32)
+            return median_cost(pools[schema][0], readers[schema], pools[schema][0].cpu_ms, 32)
 
         def all_connections(schema: str) -> float:
             pool, used_ms = pools[schema], 0.0
@@ -217,7 +217,7 @@ def measure_growth(schemas: list[str], rounds: int) -> None:
                     services[f"{schema} {count}"] = Service(dsn, schema), Service(dsn, schema)
 
             def measure(name: str, services: dict[str, tuple[Service, Service]] = services) -> float:
-                return mean_cost(*services[name], services[name][0].cpu_ms, 32)
+                return median_cost(*services[name], services[name][0].cpu_ms, 32)
 
             costs = interleaved(measure, list(services), rounds)
             for count in (size, 10 * size):

@@ -224,14 +224,14 @@ def test_no_unseen_change_is_lost_and_every_write_finishes(connect, seed):
         ("has_unseen_change", "writer = of_writer", "writer IS NOT NULL"),
         ("has_unseen_change", " AND disregards_independent", ""),
         ("check_positions", "resource IS NOT NULL", "operation <> 'DELETE'"),
-        ("compact", "max(id)", "min(id)"),
+        ("merge_records", "max(id)", "min(id)"),
         pytest.param("is_at_version", "version IS NULL", "true", id="no version excuses"),
         pytest.param("is_at_version", "::text = version", " <= version::bigint + 1", id="late version"),
         pytest.param(
-            "compare_reads",
-            "'writer=' ||",
-            "subject || ';' || (verdict->>'version')::bigint + 1 || '=' || (sent.direct->>subject), "
-            "'writer=' ||",
+            "check_reads",
+            "',writer=' ||",
+            "coalesce(',' || own.subject || ';' || own.version + 1 || '=' || sent.direct, '') || "
+            "',writer=' ||",
             id="a write's version is a read",
         ),
         pytest.param(
