@@ -128,6 +128,7 @@ const PATHS: &[fn() -> UtoipaMethodRouter<Arc<App>>] = &[
     || routes!(stream::watch),
     || routes!(stream::revocations::follow),
     || routes!(audit::list, audit::receive),
+    || routes!(audit::receive_batch),
     || routes!(audit::head),
     || routes!(audit::export),
     || routes!(audit::export_all),

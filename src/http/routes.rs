@@ -470,6 +470,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .query(&["run", "resource", "operation", "key", "order", "after", "limit", "cursor"])
         .errors(&[IndexRebuilding, InvalidResource]),
     write("POST", "/v1/audit", Permission::AddReceipt).errors(&[InvalidResource, InvalidTransition]),
+    write("POST", "/v1/audit/batch", Permission::AddReceipt).errors(&[InvalidTransition]),
     read("/v1/audit/head", Permission::ReadAudit).for_sessions().errors(&[NotFound]),
     read("/v1/cluster/audit/export", Permission::ManageCluster).errors(&[IndexRebuilding]),
     read("/v1/audit/export", Permission::ReadAudit).errors(&[NotFound]),

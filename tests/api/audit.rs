@@ -251,6 +251,36 @@ async fn receipt_and_cluster_records_are_found_by_the_same_key() {
 }
 
 #[tokio::test]
+async fn batch_records_its_valid_receipts_in_order_and_names_the_others() {
+    let world = World::start().await;
+    let auditor = auditor(&world).await;
+    let receipt = |status: u16| json!({"stage": "completed", "resource": "svc/orders", "status": status});
+    let send = async |receipts: Value| {
+        world.post("/v1/audit/batch", &json!({"receipts": receipts})).by(&world.target).send().await
+    };
+
+    let unknown = json!({"stage": "completed", "resource": "svc/orders", "body": "all of it"});
+    let too_long =
+        json!({"stage": "completed", "resource": "svc/orders", "changed_fields": vec!["name"; 65]});
+    let sent = eventually("all members know receipts", async || {
+        let sent = send(json!([receipt(201), unknown, too_long, "text", receipt(204)])).await;
+        (sent.status != 409).then_some(sent)
+    });
+    let result = sent.await.done(200);
+    let rejected = result["rejected"].as_array().unwrap();
+    assert_eq!(rejected.iter().map(|it| it["index"].clone()).collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(rejected[1]["detail"].as_str().unwrap().contains("changed_fields"), "{rejected:?}");
+
+    send(json!(vec![receipt(200); 257])).await.refused(ErrorCode::InvalidField);
+    assert_eq!(send(json!(vec![receipt(200); 256])).await.done(200), json!({"rejected": []}));
+    let records = journal(&world, "?resource=svc/orders&limit=1000", &auditor).await;
+    assert_eq!(
+        (records.len(), &records[0]["status"], &records[1]["status"]),
+        (258, &json!(201), &json!(204))
+    );
+}
+
+#[tokio::test]
 async fn receipt_is_found_by_each_resource_that_it_lists_or_covers() {
     let world = World::start().await;
     let auditor = auditor(&world).await;

@@ -63,6 +63,7 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("DELETE /v1/tokens/{token}", "operator admin"),
         ("GET /v1/audit", "auditor"),
         ("POST /v1/audit", "target"),
+        ("POST /v1/audit/batch", "target"),
         ("GET /v1/audit/head", "auditor"),
         ("GET /v1/audit/export", "auditor"),
         ("GET /v1/runs/{run}/journal", "orchestrator auditor run"),

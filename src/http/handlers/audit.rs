@@ -11,11 +11,17 @@ use crate::{
     },
 };
 use axum::{body::Body, http::StatusCode, response::Response};
+use futures_util::future::join_all;
 use ringfence_core::{Refusal, RequestKind, State, Subject};
 use ringfence_protocol::{
-    ErrorCode, OperationId, RunId, Scope, Tenant,
-    api::{AuditHead, AuditReceipt, AuditRecord, Page},
+    ErrorCode, OperationId, Problem, RunId, Scope, Tenant,
+    api::{
+        AuditBatchResult, AuditHead, AuditReceipt, AuditRecord, MAX_BATCH_RECEIPTS, Page, RejectedReceipt,
+    },
+    json,
 };
+use serde::Deserialize;
+use serde_json::Value;
 use std::io;
 
 /// List the tenant's audit records, oldest first.
@@ -53,6 +59,59 @@ pub(crate) async fn receive(call: Call, Json(body): Json<AuditReceipt>) -> Resul
     let level = call.app.consensus.read(|state, _| state.level());
     let written = call.write(RequestKind::receipt_at(level, body)).await?;
     Ok(NoContent { index: written.index })
+}
+
+/// Request body of `POST /v1/audit/batch`.
+#[derive(Debug, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AuditBatch {
+    /// The receipts, each of which is validated separately.
+    #[schema(value_type = Vec<AuditReceipt>, max_items = 256)]
+    receipts: Vec<Value>,
+}
+
+/// Add several receipts.
+///
+/// Each is handled as by `POST /v1/audit`, but an invalid one does not fail the request. After an error, some receipts may
+/// have been recorded. Send the whole batch again, which records those twice.
+#[utoipa::path(post, path = "/v1/audit/batch", operation_id = "add_receipts", tag = "audit", request_body = AuditBatch,
+    responses((status = 200, body = AuditBatchResult, description = "The valid receipts are committed.")))]
+pub(crate) async fn receive_batch(
+    call: Call,
+    Json(AuditBatch { receipts }): Json<AuditBatch>,
+) -> Result<ApiResponse<AuditBatchResult>, ApiError> {
+    if receipts.len() > MAX_BATCH_RECEIPTS {
+        let detail = format!(
+            "`receipts` has {} items, but the limit is {MAX_BATCH_RECEIPTS}; send smaller batches",
+            receipts.len()
+        );
+        return Err(Problem::invalid_field("receipts", detail).into());
+    }
+
+    let (level, mut log_index) = call.app.consensus.read(|state, index| (state.level(), index));
+    let (mut writes, mut rejected) = (Vec::new(), Vec::new());
+    for (index, receipt) in receipts.iter().enumerate() {
+        match receipt_request(level, receipt) {
+            Ok(request) => writes.push(call.write(request)),
+            Err(Problem { field: Some(field), detail, .. }) => {
+                rejected.push(RejectedReceipt { index, detail: format!("`{field}`: {detail}") });
+            }
+            Err(Problem { detail, .. }) => rejected.push(RejectedReceipt { index, detail }),
+        }
+    }
+
+    // Proposals that are queued together share one append to the log, and so one sync.
+    for written in join_all(writes).await {
+        log_index = log_index.max(written.map_err(ApiError::after_write)?.index);
+    }
+    Ok(ApiResponse::ok(AuditBatchResult { rejected }, log_index))
+}
+
+/// Validates one receipt of a batch as if it were a request's body.
+fn receipt_request(level: u32, receipt: &Value) -> Result<RequestKind, Problem> {
+    let request = RequestKind::receipt_at(level, json::from_slice(receipt.to_string().as_bytes())?);
+    request.check().map_err(ringfence_messages::problem)?;
+    Ok(request)
 }
 
 /// List the records in a run's journal, oldest first.

@@ -236,6 +236,27 @@ pub struct AuditReceipt {
     pub transaction: Option<Reason>,
 }
 
+/// Maximum number of receipts in `POST /v1/audit/batch`.
+pub const MAX_BATCH_RECEIPTS: usize = 256;
+
+/// Response to `POST /v1/audit/batch`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct AuditBatchResult {
+    /// The invalid receipts, in request order. All others are committed.
+    pub rejected: Vec<RejectedReceipt>,
+}
+
+/// An invalid receipt in a batch. A retry would be rejected too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RejectedReceipt {
+    /// Position in `receipts`, counting from 0.
+    pub index: usize,
+    /// The reason, as `POST /v1/audit` would report it.
+    pub detail: String,
+}
+
 /// Response to `GET /v1/audit/head`: the latest signed tree head of the journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

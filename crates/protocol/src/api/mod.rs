@@ -47,7 +47,10 @@ pub use approval::{
     Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, LastWrite, RunAllowance,
     StepStatement,
 };
-pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
+pub use audit::{
+    AuditBatchResult, AuditHead, AuditReceipt, AuditRecord, MAX_BATCH_RECEIPTS, MAX_CHANGED_FIELDS,
+    RejectedReceipt, Stage,
+};
 pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
 pub use freeze::{Freeze, FreezeStatus, GatewayOnlyFreeze, MAX_FREEZES, SetFreeze};
 pub use health::{
