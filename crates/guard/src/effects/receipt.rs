@@ -223,14 +223,40 @@ impl<'a> Receipt<'a> {
         signer.sign(RECEIPT_TYPE, self)
     }
 
-    /// Returns the body for `POST /v1/audit`, without its empty members.
+    /// Returns the body for `POST /v1/audit`.
     pub(crate) fn to_unsigned(&self) -> Result<String, serde_json::Error> {
-        let claims = ReceiptClaims::deserialize(serde_json::to_value(self)?)?;
-        let mut body = serde_json::to_value(AuditReceipt::from(claims))?;
-        if let Some(members) = body.as_object_mut() {
-            members.retain(|_, value| !value.is_null());
-        }
-        serde_json::to_string(&body)
+        let text = |text: Option<&str>| text.map(str::to_owned);
+        let claims = ReceiptClaims {
+            stage: match self.stage {
+                Stage::Accepted => api::Stage::Accepted,
+                Stage::Sent => api::Stage::Sent,
+                Stage::Completed => api::Stage::Completed,
+                Stage::Replayed => api::Stage::Replayed,
+                Stage::Rejected => api::Stage::Rejected,
+            },
+            resource: self.resource.clone(),
+            action: self.action.clone(),
+            method: text(self.method),
+            route: text(self.route),
+            run: self.run,
+            lease: self.lease,
+            fence: self.fence,
+            approval: self.approval,
+            request_id: text(self.request_id),
+            key_hash: Some(self.key_hash.clone()),
+            fingerprint: self.fingerprint.to_string(),
+            from_state: self.from_state,
+            to_state: self.to_state,
+            precondition: self.precondition.clone(),
+            changed_fields: self.changed_fields.to_vec(),
+            provider_reference: text(self.provider_reference),
+            resulting_etag: text(self.resulting_etag),
+            status: self.status,
+            error: text(self.error.map(ErrorCode::as_str)),
+            written: self.written.cloned().unwrap_or_default(),
+            conflicts: self.conflicts.clone(),
+        };
+        serde_json::to_string(&AuditReceipt::from(claims))
     }
 }
 
@@ -312,5 +338,33 @@ impl From<ReceiptClaims> for AuditReceipt {
             writer: said.written.writer,
             transaction: said.written.transaction,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, testing::TestGrants};
+    use ringfence_protocol::idempotency::IdempotencyKey;
+
+    #[test]
+    fn the_cluster_gets_the_same_receipt_with_and_without_a_signature() {
+        let grants = TestGrants::default();
+        let grant = grants.guard().authenticate_cached(&grants.grant(&["note/1"])).unwrap();
+        let key = IdempotencyKey::from_text("the-key-0123456789").unwrap();
+        let [request_id, method, route] = ["7", "PUT", "/notes/1"].map(|text| Some(text.to_owned()));
+        let attempt = Attempt::new(grant, key, Command::new("note/1", "edit", &()).unwrap()).traced(Trace {
+            request_id,
+            method,
+            route,
+        });
+
+        let fields = ["title".to_owned()];
+        let receipt = Receipt::of(&attempt, Stage::Rejected, 0)
+            .with_changes(&fields, Some("ch_1"))
+            .with_transition(Some(OperationState::Running), OperationState::Failed)
+            .refused(ErrorCode::StaleVersion);
+        let signed = receipt.sign(&Signer25519::from_seed(&[9; 32])).unwrap();
+        assert_eq!(for_cluster(&receipt.to_unsigned().unwrap()).unwrap(), for_cluster(&signed).unwrap());
     }
 }

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -28,6 +29,8 @@ _STALL = """
         RETURN NEW;
     END $$;
     CREATE TRIGGER stall BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION stall()"""
+_LAST_QUERY = """SELECT max(state_change) FROM pg_stat_activity
+    WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()"""
 _SLEEPERS = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()"
 
 
@@ -172,6 +175,16 @@ class Deployment:
             return outcome(response) == "409 stale_fence"
 
         wait_until(f"the former holder of note/{id} is rejected", is_fenced)
+
+    def wait_idle(self) -> None:
+        """Wait until the guard has sent no query for longer than any interval of one that is awake."""
+
+        def is_idle() -> bool:
+            before = query(self.database.dsn, _LAST_QUERY)
+            time.sleep(1.5)
+            return query(self.database.dsn, _LAST_QUERY) == before
+
+        wait_until("the guard sends no query", is_idle)
 
     def charge(self, key: str) -> httpx.Response:
         """Send one charge under a new lease. The key is also its reference and the ID of its note."""

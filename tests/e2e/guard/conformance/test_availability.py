@@ -89,13 +89,16 @@ def test_revocation_survives_a_failover_that_fails_no_query(deployment, cleanup)
     wait_stored(deployment, lease, "a")
 
     # The pooler hides the failover from a guard that sends no query meanwhile.
+    deployment.wait_idle()
     os.killpg(service.pid, signal.SIGSTOP)
     database.primary.shut_down()
     database.switch_to(replica)
     os.killpg(service.pid, signal.SIGCONT)
 
+    # An idle guard notices the failover only with its next write, which must not pass.
+    assert outcome(deployment.put(lease, note)) in ("409 stale_fence", "503 busy")
+    deployment.wait_fenced(lease, "a")
     wait_stored(deployment, lease, "a")
-    assert outcome(deployment.put(lease, note)) == "409 stale_fence"
 
 
 @pytest.mark.matrix
