@@ -423,7 +423,10 @@ impl Guard {
     }
 
     /// Like [`Self::commit`], for a transaction that already has the receipt.
-    #[cfg_attr(not(feature = "tracing"), expect(unused_variables))]
+    #[cfg_attr(
+        not(feature = "tracing"),
+        expect(unused_variables, reason = "only the event needs the receipt")
+    )]
     pub(crate) async fn commit_stored<S: Transaction>(
         &self,
         transaction: S,
@@ -439,7 +442,10 @@ impl Guard {
     }
 
     /// Wakes the background tasks. Even a commit that has failed may have stored a receipt.
-    #[cfg_attr(not(feature = "cluster-no-provider"), expect(clippy::unused_self))]
+    #[cfg_attr(
+        not(feature = "cluster-no-provider"),
+        expect(clippy::unused_self, reason = "there are no tasks")
+    )]
     pub(crate) fn note_activity(&self) {
         #[cfg(feature = "cluster-no-provider")]
         self.activity.note();
