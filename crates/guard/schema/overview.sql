@@ -9,13 +9,17 @@
 --   fence/      Grants, high-water marks and their locks, idempotency records, and restores.
 --   rows/       Versions of protected tables, read positions, and the conflicts between them.
 --   approval/   Approval statements, rules on changed rows, and summaries.
---   write/      The order of the checks, from `judge` in `admission.sql` to `settle` in `settlement.sql`.
+--   write/      The order of the checks, from `run_stages` in `admission.sql` to `settle` in `settlement.sql`.
 --   protect/    Installing the triggers and their generated functions.
 --   api/        The functions that the guards call. Start with `write.sql`.
 --   upgrade/    Functions that only the previous release calls.
 --
--- A guarded write is one transaction: `judge` checks the request, the service changes its own rows, `settle` checks those rows, and the
+-- A guarded write is one transaction: `run_stages` checks the request, the service changes its own rows, `settle` checks those rows, and the
 -- response is stored under the request's idempotency key.
+--
+-- PostgreSQL sets up every expression and query that a transaction reaches, so a write costs as much as the code that it reaches. A rule
+-- therefore stands behind a cheap test for whether it has anything to judge. That test may only skip a rule that would find nothing.
+-- tests/e2e/guard/protected_tables/test_write_budget.py counts what the common write reaches.
 --
 -- Terms
 --   grant     The signed token that proves a lease. `claims` is its payload; see docs/reference/grant.md.
@@ -25,7 +29,7 @@
 --             need approval.
 --   mode      `x` (exclusive), `s` (shared) or `o` (optimistic). Two modes conflict unless both are `s` or both are `o`.
 --   mark      A high-water mark: the highest fence that this database has seen for one scope and mode.
---   attempt   A JSON object that describes one request: its grant, key, fingerprint, resource and action.
+--   attempt   The description of one request: its grant, key, fingerprint, resource and action. See `base/attempts.sql`.
 --   verdict   The JSON result of checking an attempt: `permitted`, `done` (replay the stored response) or `refused`.
 --
 -- Conventions
@@ -36,7 +40,7 @@
 --     plan that was made for a small table from scanning that table after it has grown.
 --   - PostgreSQL plans an SQL function again in each statement that calls it, unless it can inline it. So a function with a query is
 --     written in PL/pgSQL if every write calls it.
---   - Released guards call these functions, so the names of functions, parameters and columns cannot change.
+--   - The previous release's guards keep serving after a migration, so what they call and query cannot change.
 
 CREATE SCHEMA IF NOT EXISTS ringfence;
 

@@ -1903,12 +1903,14 @@ BEGIN
         IF superseded_by IS NOT NULL OR now_unix_ms >= (claims->>'exp')::float8 * 1000 + least(attempt.leeway_ms, 0) OR has_options
             OR has_failed_over OR coalesce((claims->>'iat')::float8, 0) * 1000 < past.failover_unix_ms + 5000
         THEN
-            verdict := coalesce(ringfence.judge_lease(ringfence.document_of(attempt), superseded_by, now_unix_ms, past.failover_unix_ms IS NOT NULL), verdict);
+            verdict := coalesce(ringfence.judge_lease(ringfence.document_of(attempt), superseded_by, now_unix_ms,
+                past.failover_unix_ms IS NOT NULL), verdict);
             EXIT WHEN verdict ? 'error';
         END IF;
 
         IF past.has_unresolved OR past.has_several_clusters OR attempt.document->>'business_key' IS NOT NULL THEN
-            verdict := coalesce(ringfence.judge_others(ringfence.document_of(attempt), now_unix_ms, past.has_several_clusters AND earlier_attempts = 0), verdict);
+            verdict := coalesce(ringfence.judge_others(ringfence.document_of(attempt), now_unix_ms,
+                past.has_several_clusters AND earlier_attempts = 0), verdict);
             EXIT WHEN verdict->>'verdict' <> 'permitted';
         END IF;
 
@@ -2008,7 +2010,8 @@ BEGIN
     END IF;
 END $$;
 
-CREATE FUNCTION ringfence.is_latest(attempt ringfence.attempt, version bigint) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+CREATE FUNCTION ringfence.is_latest(attempt ringfence.attempt, version bigint) RETURNS boolean
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     highest bigint;
 BEGIN
@@ -2018,7 +2021,8 @@ BEGIN
     RETURN NOT FOUND OR coalesce(highest <= version, false);
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+CREATE OR REPLACE FUNCTION ringfence.check_so_far() RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     admitted ringfence.plain_subject := ringfence.state('plain_subject')::ringfence.plain_subject;
 BEGIN
@@ -2026,7 +2030,7 @@ BEGIN
         RETURN;
     END IF;
     IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(nullif(ringfence.state('counts'), '{}')::bigint[]) THEN
-        PERFORM ringfence.check_tables(ringfence.current_write());
+        PERFORM ringfence.check_tables(ringfence.current_write()) WHERE ringfence.may_have_changed_others(coalesce(admitted.relations, '{}'));
     END IF;
 
     IF NOT (ringfence.has_changed_subject() OR ringfence.has_notes()) THEN
@@ -4438,6 +4442,8 @@ CREATE FUNCTION ringfence.begin_read(
     resource text DEFAULT NULL, is_direct boolean DEFAULT false, needs_position boolean DEFAULT true,
     OUT read_position text, OUT version bigint, OUT direct_header text, OUT families jsonb
 ) LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' AS $$
+DECLARE
+    subtrees text[];
 BEGIN
     IF NOT needs_position THEN
         version := ringfence.version(resource);
@@ -4450,8 +4456,9 @@ BEGIN
     END IF;
 
     IF is_direct THEN
-        PERFORM FROM ringfence.protected_tables WHERE resource IS NULL OR resource LIKE replace(family, '{}', '%') OFFSET 1 LIMIT 1;
-        IF FOUND THEN
+        subtrees := ringfence.covering(resource) || '**'::text;
+        PERFORM FROM ringfence.tables_matching(resource, subtrees) OFFSET 1 LIMIT 1;
+        IF FOUND OR resource IS NULL THEN
             families := ringfence.resource_tables(resource);
         ELSE
             families := '[]';

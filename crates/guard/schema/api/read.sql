@@ -11,6 +11,8 @@ CREATE FUNCTION ringfence.begin_read(
     resource text DEFAULT NULL, is_direct boolean DEFAULT false, needs_position boolean DEFAULT true,
     OUT read_position text, OUT version bigint, OUT direct_header text, OUT families jsonb
 ) LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' AS $$
+DECLARE
+    subtrees text[];
 BEGIN
     IF NOT needs_position THEN
         version := ringfence.version(resource);
@@ -25,8 +27,9 @@ BEGIN
 
     IF is_direct THEN
         -- Most resources have one table, which this finds out without compiling a pattern.
-        PERFORM FROM ringfence.protected_tables WHERE resource IS NULL OR resource LIKE replace(family, '{}', '%') OFFSET 1 LIMIT 1;
-        IF FOUND THEN
+        subtrees := ringfence.covering(resource) || '**'::text;
+        PERFORM FROM ringfence.tables_matching(resource, subtrees) OFFSET 1 LIMIT 1;
+        IF FOUND OR resource IS NULL THEN
             families := ringfence.resource_tables(resource);
         ELSE
             families := '[]';

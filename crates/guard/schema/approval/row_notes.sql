@@ -33,7 +33,7 @@ CREATE TYPE ringfence.row_change AS (
     shown text[], changed_columns text[], old_values jsonb, new_values jsonb, row_key bytea, new_digests jsonb, unbound text[]
 );
 
--- Makes the triggers note the rows of the write that `resume` has just begun.
+-- Makes the triggers note the rows of the write that `open_write` has just begun.
 CREATE FUNCTION ringfence.begin_summary(needs_approval boolean) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     state jsonb := ringfence.current_write();

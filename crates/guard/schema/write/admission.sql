@@ -78,13 +78,15 @@ BEGIN
         IF superseded_by IS NOT NULL OR now_unix_ms >= (claims->>'exp')::float8 * 1000 + least(attempt.leeway_ms, 0) OR has_options
             OR has_failed_over OR coalesce((claims->>'iat')::float8, 0) * 1000 < past.failover_unix_ms + 5000
         THEN
-            verdict := coalesce(ringfence.judge_lease(ringfence.document_of(attempt), superseded_by, now_unix_ms, past.failover_unix_ms IS NOT NULL), verdict);
+            verdict := coalesce(ringfence.judge_lease(ringfence.document_of(attempt), superseded_by, now_unix_ms,
+                past.failover_unix_ms IS NOT NULL), verdict);
             EXIT WHEN verdict ? 'error';
         END IF;
 
         -- 4. Has another operation done the same, or does one block the resource?
         IF past.has_unresolved OR past.has_several_clusters OR attempt.document->>'business_key' IS NOT NULL THEN
-            verdict := coalesce(ringfence.judge_others(ringfence.document_of(attempt), now_unix_ms, past.has_several_clusters AND earlier_attempts = 0), verdict);
+            verdict := coalesce(ringfence.judge_others(ringfence.document_of(attempt), now_unix_ms,
+                past.has_several_clusters AND earlier_attempts = 0), verdict);
             EXIT WHEN verdict->>'verdict' <> 'permitted';
         END IF;
 
@@ -204,7 +206,8 @@ BEGIN
 END $$;
 
 -- Returns whether no record of the attempt's resource has a higher version, or is a deletion, which has none and sorts first.
-CREATE FUNCTION ringfence.is_latest(attempt ringfence.attempt, version bigint) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+CREATE FUNCTION ringfence.is_latest(attempt ringfence.attempt, version bigint) RETURNS boolean
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     highest bigint;
 BEGIN

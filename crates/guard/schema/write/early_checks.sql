@@ -13,7 +13,8 @@ CREATE TYPE ringfence.noted_resource AS (
 );
 
 -- Raises the rejection that `settle` would raise for the changes since the last call. Outside a guarded write, it does nothing.
-CREATE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+CREATE FUNCTION ringfence.check_so_far() RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     admitted ringfence.plain_subject := ringfence.state('plain_subject')::ringfence.plain_subject;
 BEGIN
@@ -21,7 +22,7 @@ BEGIN
         RETURN;
     END IF;
     IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(nullif(ringfence.state('counts'), '{}')::bigint[]) THEN
-        PERFORM ringfence.check_tables(ringfence.current_write());
+        PERFORM ringfence.check_tables(ringfence.current_write()) WHERE ringfence.may_have_changed_others(coalesce(admitted.relations, '{}'));
     END IF;
 
     -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard that cannot

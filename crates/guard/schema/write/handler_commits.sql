@@ -91,7 +91,7 @@ BEGIN
     PERFORM ringfence.set_state('continued_key', earlier->>'key'), ringfence.set_state('earlier', (earlier - 'write')::text),
         ringfence.set_state('earlier_ids', translate(earlier->>'ids', '[]', '{}')),
         ringfence.set_state('admitted', coalesce(earlier->>'admitted', '')), ringfence.set_state('deferred', earlier->>'deferred');
-    -- As after `enter`, this fails a commit that has not passed the checks.
+    -- As after `enter_write`, this fails a commit that has not passed the checks.
     EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
 
     IF NOT earlier ? 'write' THEN

@@ -78,7 +78,7 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Inserts the finished record of a write that `enter` has deferred. The parameters are those of `finish`. Every failure is an error, so
+-- Inserts the finished record of a write that `enter_write` has deferred. The parameters are those of `finish`. Every failure is an error, so
 -- the caller can send `COMMIT` without waiting for the result.
 CREATE FUNCTION ringfence.complete(
     attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb,
@@ -110,7 +110,7 @@ BEGIN
     RETURN ringfence.abandon();
 END $$;
 
--- Allows the transaction of a deferred write to commit. Raises an error if a rollback has undone `enter` and released its locks.
+-- Allows the transaction of a deferred write to commit. Raises an error if a rollback has undone `enter_write` and released its locks.
 CREATE FUNCTION ringfence.abandon() RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     unfinished refcursor := 'ringfence_unfinished';
