@@ -37,8 +37,15 @@ NO_COMPACTION = replaced("compact", "RETURN") + replaced("compact_once", "RETURN
 # `changed` and its header list the caller's outdated copies. With `wrote_nothing`, a conflict may be the
 # handler's own write on a connection that the guard cannot mark.
 NEW_MEMBERS, NEW_HEADER = {"changed", "wrote_nothing"}, "ringfence-changed"
-# A write can no longer truncate or alter a table. 0.2.0 noticed this one case, but called it an update.
-REWORDED = {"truncate another table": ".failure.detail:"}
+
+
+def is_allowed(episode, difference):
+    # A write can no longer truncate or alter a table. 0.2.0 noticed this one case, but called it an update.
+    if episode.handler == "truncate another table":
+        return ".failure.detail:" in difference
+    # Only the end of a write finds an update of an unprotected table that is newer than its admission.
+    is_new_table = (episode.handler, episode.moment) == ("edit a new table", "after the admission")
+    return is_new_table and difference.endswith(".step: expected 1, found 'end'")
 
 
 def without_news(item):
@@ -67,9 +74,7 @@ def wrong_changed(expected, actual):
 def faults(history, reference, traces):
     for number, (episode, expected, actual) in enumerate(zip(history, reference, traces, strict=True), 1):
         found = [*differences(expected, without_news(actual)), *wrong_changed(expected, actual)]
-        if episode.handler in REWORDED:
-            found = [each for each in found if REWORDED[episode.handler] not in each]
-        if found:
+        if found := [each for each in found if not is_allowed(episode, each)]:
             yield "\n  ".join([f"episode {number}: {episode}", *found[:8]])
 
 

@@ -4,7 +4,7 @@ SQL and scopes are format strings. `{table}` and `{prefix}` name the episode's t
 `{row}` and `{next}` are the IDs of rows that no other episode uses, and `{new}` has no row yet.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from guard.sql.support import Json
 
@@ -226,6 +226,7 @@ def exclusive_ddl(sql: str, repair: str = "SELECT", table: str | None = None) ->
     return Disturbance("DDL", sql, table=table, repair=repair, moments=BEFORE_ADMISSION)
 
 
+ALL_ROWS = "bulk edit of all rows"
 DISTURBANCES = {
     "none": Disturbance("none", "SELECT", moments=("after the read",)),
     "edit": person(EDIT),
@@ -249,7 +250,11 @@ DISTURBANCES = {
     "bulk edit of others, then an edit": in_bulk(f"{EDIT_NEXT} OR {BULK}; {EDIT}"),
     "undone bulk edit, then a sale": in_bulk(f"SAVEPOINT own; {EDIT} OR {BULK}; ROLLBACK TO own; {SELL}"),
     "bulk edit as a subscriber": in_bulk(f"SELECT become_subscriber(); {EDIT} OR {BULK}"),
-    "bulk edit of all rows": in_bulk("UPDATE {table} SET price = {value}", "notes"),
+    # Its one record also advances the versions of rows that do not exist yet, so later episodes start afresh.
+    ALL_ROWS: replace(
+        in_bulk("UPDATE notes SET price = {value}", "notes"),
+        repair="DELETE FROM ringfence.changes WHERE resource LIKE 'note/%'",
+    ),
     "bulk edit that keeps the row": in_bulk(
         "UPDATE {table} SET price = CASE id WHEN {row} THEN price ELSE {value} END WHERE id = {row} OR "
         + BULK

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, TypeVar
 
-from .catalog import AFTER_COMMIT, COMMIT, DISTURBANCES, GRANTS, HANDLERS, PREFIXES
+from .catalog import AFTER_COMMIT, ALL_ROWS, COMMIT, DISTURBANCES, GRANTS, HANDLERS, PREFIXES
 
 T = TypeVar("T")
 
@@ -210,6 +210,7 @@ def seeded(seed: int, plain_writes: int, rounds: int) -> list[Episode]:
 
     episodes = [disturbed(rng, next(names)) for _ in range(plain_writes)]
     episodes += [disturbed(rng, next(lasting)) for _ in range(rounds)]
+    names = (name for name in names if name != ALL_ROWS)
     for variants in VARIANTS.values():
         cards = deck(rng, variants)
         # A disturbance often ends a write before its handler, so the first use of a feature has none.

@@ -109,6 +109,8 @@ class Player:
 
         self.reach("before the read")
         self.seen = self.trace["read"] = self.read(self.stage.agent)
+        # Every later position then differs from this one, also if nothing else takes a transaction ID.
+        self.stage.agent.execute("SELECT txid_current()")
         self.reach("after the read")
 
         attempt = self.attempt(self.seen)
