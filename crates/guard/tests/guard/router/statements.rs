@@ -33,6 +33,8 @@ impl Statements {
 
 #[tokio::test]
 async fn a_direct_read_calls_one_function_and_a_write_two() {
+    // With only one dispatcher, tracing lets the thread of another test decide that a statement is never logged.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let statements = Statements::default();
     let _installed =
         tracing::subscriber::set_default(tracing_subscriber::registry().with(statements.clone()));
