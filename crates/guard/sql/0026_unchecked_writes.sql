@@ -4884,9 +4884,12 @@ WHERE timeline ~ '^[^/]*/[^/]*$'
     AND ('ringfence.lives_pkey'::regclass::oid < 'ringfence.operations'::regclass::oid
         OR split_part(timeline, '@', 2) = split_part(ringfence.timeline(), '@', 2));
 
--- Regenerates each table's recorder, which locks no table, and then adds the statement triggers. A table's lock lasts until the commit, so
--- this comes last, waits for each only briefly, and stops after 0.4 s. A table that it skips keeps working as it is, until the next
--- `protect` or `protect_schema`. No row can change under that lock, so the new triggers outdate no read.
+-- Regenerates the recorders and adds the statement triggers, for the largest tables first. A table that this skips keeps working as it
+-- is, until the next `protect` or `protect_schema`.
+--
+-- The recorders need no lock, but agents are waiting for the migration, so that part stops after 2 s. A table's lock lasts until the
+-- commit, so the triggers come last, wait for each only briefly, and stop after 0.4 s. No row can change under that lock, so the new
+-- triggers outdate no read.
 DO $$
 DECLARE
     own_timeout text := current_setting('lock_timeout');
@@ -4896,8 +4899,11 @@ DECLARE
 BEGIN
     FOR recorder IN
         SELECT installed.* FROM ringfence.installed_recorders() AS installed JOIN ringfence.protected_tables USING (number)
-        WHERE pg_has_role(owner, 'USAGE') AND table_name = ringfence.name_of(relation) ORDER BY number
+        JOIN pg_class ON oid = relation
+        WHERE pg_has_role(owner, 'USAGE') AND table_name = ringfence.name_of(relation) ORDER BY relpages DESC, number
     LOOP
+        deadline := coalesce(deadline, clock_timestamp() + interval '2 s');
+        EXIT WHEN clock_timestamp() > deadline;
         CONTINUE WHEN NOT ringfence.has_same_key(recorder.relation, recorder.number, recorder.family, recorder.columns);
         PERFORM ringfence.refresh_columns(recorder.relation);
         PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
@@ -4906,6 +4912,7 @@ BEGIN
     END LOOP;
 
     SET LOCAL lock_timeout = 50;
+    deadline := NULL;
     FOR recorder IN
         SELECT number, relation FROM ringfence.installed_recorders() JOIN pg_class ON oid = relation
         WHERE number = ANY (current_recorders) AND ringfence.takes_statement_triggers(relation) ORDER BY relpages DESC, number

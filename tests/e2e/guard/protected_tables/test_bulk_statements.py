@@ -295,6 +295,22 @@ def test_upgrade_skips_a_busy_table_and_outdates_no_read(empty: Database) -> Non
     assert empty.execute(is_current, ["comments", "note/{note_id}", []]).fetchone() == (False,)
 
 
+def test_recorder_of_the_previous_release_keeps_working(empty: Database) -> None:
+    """A migration that runs out of time leaves it."""
+    as_released(empty)
+    recorder = value(empty, "SELECT pg_get_functiondef('ringfence.record_1'::regproc)")
+    with psycopg.connect(empty.info.dsn, autocommit=True) as person, person.transaction():
+        person.execute("SELECT FROM notes")
+        empty.execute(UPGRADE)
+    empty.execute(recorder)
+
+    seen = write(empty, request(version(empty)))["version"]
+    assert write(empty, request(seen), edit(2))["outcome"] == "out_of_scope"
+    empty.execute(edit(1))
+    assert write(empty, request(seen))["outcome"] == STALE
+    assert write(empty, request(seen + 1))["outcome"] == OK
+
+
 def test_upgrade_hides_no_change_under_disabled_triggers(empty: Database) -> None:
     as_released(empty)
     seen = version(empty)
