@@ -212,7 +212,7 @@ BUGS = {
 @pytest.mark.long
 def test_an_injected_bug_makes_a_difference(server):
     history = seeded(1, 60, 3) + [each for each in every_moment("direct") if each.moment == "after the read"]
-    history += every_variant()
+    history += [*every_variant(), Episode(disturbance="newer lease", moment="after the admission")]
     reference = on_released(server, history)
 
     def is_found(bug):
