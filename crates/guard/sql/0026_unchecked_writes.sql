@@ -1309,11 +1309,16 @@ END $$;
 
 CREATE FUNCTION ringfence.have_counts_risen(counts bigint[]) RETURNS boolean LANGUAGE plpgsql STRICT AS $$
 DECLARE
+    newest oid := (ringfence.state('counted_tables')::oid[])[1];
     earlier bigint[];
 BEGIN
-    IF cardinality(counts) >= 2 * 64 THEN
+    PERFORM FROM pg_class WHERE oid > newest AND relkind = 'r' AND relpersistence <> 't' LIMIT 1;
+    IF FOUND OR cardinality(counts) >= 2 * 64 THEN
         RETURN true;
+    ELSIF counts = '{}' THEN
+        RETURN false;
     END IF;
+
     FOREACH earlier SLICE 1 IN ARRAY counts LOOP
         IF ringfence.replaced_rows(earlier[1]::oid) > earlier[2] THEN
             RETURN true;
@@ -2029,7 +2034,7 @@ BEGIN
     IF ringfence.open_key() IS NULL THEN
         RETURN;
     END IF;
-    IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(nullif(ringfence.state('counts'), '{}')::bigint[]) THEN
+    IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(ringfence.state('counts')::bigint[]) THEN
         PERFORM ringfence.check_tables(ringfence.current_write()) WHERE ringfence.may_have_changed_others(coalesce(admitted.relations, '{}'));
     END IF;
 

@@ -49,7 +49,7 @@
 --
 -- Set by a service:
 --   actor              The name that an application gives to a person. Without one, that is the database role.
---   statements, begun  From the Rust guard, for `yield_to_people` and `judge_at_once`.
+--   statements         From the Rust guard, for `yield_to_people`. That of the previous release also sets `begun`, for `judge_at_once`.
 
 -- Returns a setting, or null if it is unset. A setting that several files read has its own typed function below.
 CREATE FUNCTION ringfence.state(name text) RETURNS text LANGUAGE sql STABLE AS $$

@@ -106,7 +106,7 @@ CREATE TABLE ringfence.operations (
     account text,
     -- Only stored records have a value, and nothing reads it.
     is_unchanged boolean,
-    -- Set from the claim of an effect route until its outcome. See `write/effect_routes.sql`.
+    -- Set from the claim of an effect route until its outcome. See `api/effects.sql`.
     continuation jsonb,
     PRIMARY KEY (cluster, tenant, principal, key)
 );

@@ -48,11 +48,16 @@ END $$;
 -- That is only for an early check, because the list can be incomplete.
 CREATE FUNCTION ringfence.have_counts_risen(counts bigint[]) RETURNS boolean LANGUAGE plpgsql STRICT AS $$
 DECLARE
+    newest oid := (ringfence.state('counted_tables')::oid[])[1];
     earlier bigint[];
 BEGIN
-    IF cardinality(counts) >= 2 * 64 THEN
+    PERFORM FROM pg_class WHERE oid > newest AND relkind = 'r' AND relpersistence <> 't' LIMIT 1;
+    IF FOUND OR cardinality(counts) >= 2 * 64 THEN
         RETURN true;
+    ELSIF counts = '{}' THEN
+        RETURN false;
     END IF;
+
     FOREACH earlier SLICE 1 IN ARRAY counts LOOP
         IF ringfence.replaced_rows(earlier[1]::oid) > earlier[2] THEN
             RETURN true;

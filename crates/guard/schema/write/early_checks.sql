@@ -21,7 +21,7 @@ BEGIN
     IF ringfence.open_key() IS NULL THEN
         RETURN;
     END IF;
-    IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(nullif(ringfence.state('counts'), '{}')::bigint[]) THEN
+    IF ringfence.may_have_altered_tables() OR ringfence.have_counts_risen(ringfence.state('counts')::bigint[]) THEN
         PERFORM ringfence.check_tables(ringfence.current_write()) WHERE ringfence.may_have_changed_others(coalesce(admitted.relations, '{}'));
     END IF;
 

@@ -12,7 +12,7 @@ from guard.sql.support import migrations, value
 from .common_write import ITEMS, UPDATE, read, send
 from .support import dsn_of
 
-MAX_CALLS, MAX_SCANS = 41, 24
+MAX_CALLS, MAX_SCANS = 42, 24
 
 CALLS = "SELECT coalesce(sum(calls), 0) FROM pg_stat_xact_user_functions WHERE schemaname = 'ringfence'"
 SCANS = """SELECT sum(pg_stat_get_xact_numscans(oid)) FROM pg_class
