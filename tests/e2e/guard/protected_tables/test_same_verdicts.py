@@ -41,11 +41,7 @@ NEW_MEMBERS, NEW_HEADER = {"changed", "wrote_nothing"}, "ringfence-changed"
 
 def is_allowed(episode, difference):
     # A write can no longer truncate or alter a table. 0.2.0 noticed this one case, but called it an update.
-    if episode.handler == "truncate another table":
-        return ".failure.detail:" in difference
-    # Only the end of a write finds an update of an unprotected table that is newer than its admission.
-    is_new_table = (episode.handler, episode.moment) == ("edit a new table", "after the admission")
-    return is_new_table and difference.endswith(".step: expected 1, found 'end'")
+    return episode.handler == "truncate another table" and ".failure.detail:" in difference
 
 
 def without_news(item):
