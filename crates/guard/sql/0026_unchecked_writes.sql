@@ -2621,6 +2621,7 @@ DECLARE
     tables record := ringfence.tables_of(of_resource);
     names text[] := tables.families || of_resource;
     result ringfence.admitted_resource;
+    first_running bigint := txid_snapshot_xmin(seen);
     total bigint;
     records bigint;
     may_conflict boolean;
@@ -2638,7 +2639,8 @@ BEGIN
 
     ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || of_resource, 0)) IS NULL;
     SELECT sum(weight), count(*) FILTER (WHERE resource = of_resource),
-        bool_or((txid_visible_in_snapshot(transaction_id, seen) OR (resource = of_resource AND writer = of_writer)) IS NOT TRUE)
+        bool_or((txid_visible_in_snapshot(transaction_id, seen) OR newest_merged_id < first_running
+            OR (resource = of_resource AND writer = of_writer)) IS NOT TRUE)
     INTO total, records, may_conflict FROM ringfence.changes WHERE resource = ANY (names);
     total := version_base + coalesce(total, 0);
     result := (NULL, of_resource, tables.families, total, total, may_conflict, tables.relations, tables.stamps)::ringfence.admitted_resource;
@@ -4580,7 +4582,7 @@ BEGIN
     IF receipt IS NOT NULL THEN
         ignored := ringfence.queue_receipt(attempt.cluster, attempt.tenant, ringfence.with_result(receipt, response.result)) IS NULL;
     END IF;
-    RETURN response.result || '{"finished": true}';
+    RETURN response.result;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.enter(attempt jsonb, spelling text, version bigint DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$

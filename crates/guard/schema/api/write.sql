@@ -134,5 +134,5 @@ BEGIN
     IF receipt IS NOT NULL THEN
         ignored := ringfence.queue_receipt(attempt.cluster, attempt.tenant, ringfence.with_result(receipt, response.result)) IS NULL;
     END IF;
-    RETURN response.result || '{"finished": true}';
+    RETURN response.result;
 END $$;

@@ -17,6 +17,7 @@ DECLARE
     tables record := ringfence.tables_of(of_resource);
     names text[] := tables.families || of_resource;
     result ringfence.admitted_resource;
+    first_running bigint := txid_snapshot_xmin(seen);
     total bigint;
     records bigint;
     may_conflict boolean;
@@ -35,7 +36,8 @@ BEGIN
     -- Two agents that change different rows of one resource share no row lock, so they take turns here.
     ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || of_resource, 0)) IS NULL;
     SELECT sum(weight), count(*) FILTER (WHERE resource = of_resource),
-        bool_or((txid_visible_in_snapshot(transaction_id, seen) OR (resource = of_resource AND writer = of_writer)) IS NOT TRUE)
+        bool_or((txid_visible_in_snapshot(transaction_id, seen) OR newest_merged_id < first_running
+            OR (resource = of_resource AND writer = of_writer)) IS NOT TRUE)
     INTO total, records, may_conflict FROM ringfence.changes WHERE resource = ANY (names);
     total := version_base + coalesce(total, 0);
     result := (NULL, of_resource, tables.families, total, total, may_conflict, tables.relations, tables.stamps)::ringfence.admitted_resource;

@@ -91,6 +91,8 @@ class TypedCalls(ReleasedCalls):
     def finish(self, state: str) -> Json:
         response = (status_of(state), HEADERS, BODY)
         result = self.call("finish_write", self.handle, *response, RECEIPT, state, None, self.made)
+        # `finish_write` raises an error where the earlier calls returned false.
+        result["finished"] = True
         if state != "succeeded" or not self.is_protected:
             result = {"written": result.get("written"), "finished": result["finished"]}
 
