@@ -1,6 +1,7 @@
 """The guard's own lasting database connections, on which every call has a deadline."""
 
 import queue
+import selectors
 import threading
 import time
 from contextlib import AbstractContextManager, suppress
@@ -14,6 +15,8 @@ from .._database.connection import DEADLINE_S, Connection, Source, connect
 # Otherwise the server would keep waiting for a lock after the client has given up.
 _LOCK_TIMEOUT = "SELECT set_config('lock_timeout', '3s', true);"
 _POOL_SIZE = 4
+# Unlike `epoll`, this needs no system calls to be set up. Windows lacks it.
+_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
 
 Realm = tuple[str, str]
 """The cluster's ID and the tenant."""
@@ -99,17 +102,21 @@ def _silent(deadline_s: float) -> psycopg.OperationalError:
 
 
 def _deadline(connection: Connection, deadline_s: float) -> AbstractContextManager[None]:
-    """psycopg has no client-side timeout, but resumes the steps of a silent query several times a second."""
-    plain_wait, ends_at = connection.wait, time.monotonic() + deadline_s
+    """psycopg has no client-side timeout, so this replaces the loop in which it waits for its socket."""
+    ends_at = time.monotonic() + deadline_s
 
-    def limited(steps: Any) -> Any:
+    def wait(steps: Any, **_: object) -> Any:
         ready = None
         try:
             while True:
-                ready = yield steps.send(ready)
-                if not ready and time.monotonic() > ends_at:
-                    raise _silent(deadline_s)
+                wanted = steps.send(ready)
+                with _Selector() as selector:
+                    # psycopg's flags for reading and writing are those of `selectors`.
+                    selector.register(connection.fileno(), wanted)
+                    if not (events := selector.select(ends_at - time.monotonic())):
+                        raise _silent(deadline_s)
+                ready = events[0][1]
         except StopIteration as stop:
             return stop.value
 
-    return overridden(connection, wait=lambda steps, **options: plain_wait(limited(steps), **options))
+    return overridden(connection, wait=wait)
