@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import psycopg
 import pytest
 import ringfence
+from psycopg.types.string import TextLoader
 from ringfence.guard import Guard, migrate
 from ringfence.guard._cluster.delivery import Delivery
 from ringfence.guard._cluster.keys import encode
@@ -58,6 +59,20 @@ def test_an_older_node_gets_each_receipt_and_a_failure_loses_none(postgres, dsn,
 
     assert [call.args[0]["resource"] for call in send.call_args_list] == list("abccd")
     assert postgres.sql(dsn, OUTBOX) == f"2|{INVALID}"
+
+
+@pytest.mark.usefixtures("link")
+def test_receipts_are_delivered_through_a_connection_that_leaves_json_as_text(dsn):
+    """Django's connections do."""
+
+    def connect():
+        connection = psycopg.connect(dsn)
+        connection.adapters.register_loader("jsonb", TextLoader)
+        return connection
+
+    client = Mock(_session=Mock(post=AsyncMock(return_value={"rejected": []})))
+    with closing(Link(connect)) as link:
+        assert Delivery(client, REALM).deliver_batch(link) == (4, False)
 
 
 def test_slow_receipt_holds_no_transaction_and_is_sent_once(target, postgres, dsn, run, name, monkeypatch):

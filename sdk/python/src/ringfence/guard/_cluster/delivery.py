@@ -1,5 +1,6 @@
 """Delivers the receipts in the outbox, without holding a transaction during a call to the cluster."""
 
+import json
 import secrets
 import time
 
@@ -17,7 +18,7 @@ _MAX_BYTES = 128 * 1024
 # A lost claim or deletion only sends a receipt twice.
 _ASYNCHRONOUS = "set_config('synchronous_commit', 'off', true)"
 _CLAIM = f"""
-    SELECT messages, pending, {_ASYNCHRONOUS} FROM ringfence.claim_messages(
+    SELECT messages::text, pending, {_ASYNCHRONOUS} FROM ringfence.claim_messages(
         %s, %s, 'ringfence/receipts', %s, {_MAX_RECEIPTS}, 20000,
         in_order => false, max_bytes => {_MAX_BYTES})"""
 _END = f"SELECT ringfence.end_messages(%s, %s::bigint[], %s::bigint[], %s::bigint[]), {_ASYNCHRONOUS}"
@@ -33,7 +34,9 @@ class Delivery:
 
     def deliver_batch(self, link: Link) -> tuple[int, bool]:
         """Return the number of receipts that have left the outbox, and whether it may have others."""
-        [(messages, pending, _)] = link.rows(_CLAIM, *self._realm, self._claimant)
+        # The application's connections may not decode JSON, as Django's do not.
+        [(listed, pending, _)] = link.rows(_CLAIM, *self._realm, self._claimant)
+        messages = json.loads(listed)
         receipts: dict[int, Json] = {}
         is_valid: dict[int, bool] = {}
         for message in messages:
