@@ -1,4 +1,4 @@
-"""Plays episodes in one database. One thread runs all actors, so whoever would wait for a lock is `busy`."""
+"""Plays episodes in one database. One thread runs all actors, so one that would wait for a lock is `busy`."""
 
 import itertools
 import os
