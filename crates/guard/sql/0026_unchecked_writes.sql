@@ -41,10 +41,12 @@ DROP FUNCTION ringfence.compare_version;
 DROP FUNCTION ringfence.insert_record;
 DROP FUNCTION ringfence.track_passed;
 DROP FUNCTION ringfence.parse_positions;
+DROP FUNCTION ringfence.conflict_rejection;
 DROP FUNCTION ringfence.last_start;
 DROP FUNCTION ringfence.continue_write;
 DROP FUNCTION ringfence.table_counters;
 DROP FUNCTION ringfence.is_truncated;
+DROP FUNCTION ringfence.check_shared;
 
 CREATE FUNCTION ringfence.typed_attempt(document jsonb) RETURNS ringfence.attempt LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -603,6 +605,11 @@ BEGIN
     END LOOP;
 END $$;
 
+CREATE FUNCTION ringfence.kept_headers(headers jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT nullif(jsonb_path_query_array(headers, 'strict $[*] ? (@[0] like_regex "^ringfence-(read-position|changed|created)$" flag "i")',
+        silent => true), '[]')
+$$;
+
 CREATE FUNCTION ringfence.personal_principal() RETURNS text LANGUAGE sql IMMUTABLE AS $$ SELECT 'target:people'::text $$;
 
 CREATE OR REPLACE FUNCTION ringfence.check_mark(resource text) RETURNS void LANGUAGE plpgsql AS $$
@@ -686,6 +693,53 @@ BEGIN
         'current_version', CASE WHEN NOT is_new AND (own_weight > 0 OR (ringfence.find_rows(of_resource, needs_count => false)).stored_name IS NOT NULL)
             THEN present::text END,
         'is_incomplete', nullif(result->'is_incomplete' = 'true' OR cardinality(records) = 1000 OR ringfence.lacks_columns(families), false)));
+END $$;
+
+CREATE FUNCTION ringfence.has_checked_reads(header text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT (strpos(header, 'reads=checked') > 0) IS TRUE
+$$;
+
+CREATE FUNCTION ringfence.checked_reads(header text) RETURNS text[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF NOT ringfence.has_checked_reads(header) THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(SELECT jsonb_object_keys((ringfence.parse_positions(header)).direct));
+END $$;
+
+CREATE FUNCTION ringfence.queue_behind_readers(header text, own_resource text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    reads text[] := ringfence.checked_reads(header);
+    name text;
+BEGIN
+    FOR name IN SELECT resource FROM unnest(reads) AS resource ORDER BY resource COLLATE "C" LOOP
+        IF name = own_resource THEN
+            PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.read ' || name, 0));
+        ELSE
+            PERFORM pg_advisory_xact_lock_shared(hashtextextended('ringfence.read ' || name, 0));
+        END IF;
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.lock_insertions(reads ringfence.written_resource[]) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    item record;
+BEGIN
+    FOR item IN
+        SELECT hashtextextended('ringfence.insertions', hashtext(resource) & 255) AS lock_id, bool_or(has_gained) AS is_exclusive FROM (
+            SELECT resource, false FROM unnest(reads)
+            UNION ALL SELECT resource, true FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND added_rows > 0
+        ) AS used (resource, has_gained)
+        WHERE resource IS NOT NULL GROUP BY 1 ORDER BY 1
+    LOOP
+        IF item.is_exclusive THEN
+            PERFORM pg_advisory_xact_lock(item.lock_id);
+        ELSE
+            PERFORM pg_advisory_xact_lock_shared(item.lock_id);
+        END IF;
+    END LOOP;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.compact_once(of_resource text, own_id bigint, independent boolean DEFAULT NULL) RETURNS void
@@ -797,7 +851,9 @@ BEGIN
         FROM grouped GROUP BY resource, is_independent)
     INSERT INTO ringfence.changes (resource, weight, transaction_id, writer, is_independent, newest_merged_id, changed_at, newest)
     SELECT resource, weight, txid_current(), writer, is_independent, id, changed_at, (
-        SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight))
+        SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight, (
+            SELECT max(CASE WHEN newest IS NULL THEN transaction_id ELSE coalesce((newest->item->>5)::bigint, transaction_id) END)
+            FROM unnest(records) WHERE coalesce(newest ? item, item = ANY (coalesce(changed, '{unknown}'))))))
         FROM ringfence.newest_changes(records, NULL) AS part)
     FROM summed;
 END $$;
@@ -873,7 +929,7 @@ BEGIN
     END IF;
 
     ignored := ringfence.lock_resources(written) IS NULL;
-    RETURN ringfence.check_written(state, written);
+    RETURN coalesce(ringfence.check_written(state, written), ringfence.check_same_body(state->'attempt', written));
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.check_written(state jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
@@ -931,7 +987,7 @@ BEGIN
             'the write changes %s, but has no `Ringfence-Read-Position` from a read');
     ELSIF result.resources <> '{}' THEN
         RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
-                ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based'),
+                ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based', attempt),
             attempt, attempt->>'positions', written);
     ELSIF attempt->>'approval' IS NULL THEN
         RETURN NULL;
@@ -952,7 +1008,7 @@ BEGIN
     ELSIF result.has_position THEN
         RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
                 ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
-                    || ' after the read on which the approval is based, so the write needs a new approval'),
+                    || ' after the read on which the approval is based, so the write needs a new approval', attempt),
             attempt, ringfence.approved_positions(attempt), written);
     END IF;
     RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
@@ -1185,6 +1241,17 @@ BEGIN
         database_id, lpad(to_hex(rest & x'fffff'::bigint), 5, '0'));
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.position_kind(item text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN item ~ '^writer=[0-9a-f]{32}$' THEN 'writer'
+        WHEN item = 'reads=checked' THEN 'checked'
+        WHEN item !~ '^([A-Za-z0-9._:@+~/-]+(;[0-9]{1,19}|;body)?=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+        WHEN strpos(item, ';body=') > 0 THEN 'body'
+        WHEN strpos(item, ';') > 0 THEN 'version'
+        WHEN strpos(item, '=') > 0 THEN 'direct'
+        ELSE 'general' END
+$$;
+
 CREATE FUNCTION ringfence.parse_positions(
     header text, own_id text DEFAULT NULL, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean
 ) LANGUAGE plpgsql STABLE AS $$
@@ -1249,7 +1316,9 @@ DECLARE
     pieces text[];
     sent record;
 BEGIN
-    IF header ~ '^[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*(,[A-Za-z0-9._:@+~/-]+(;[0-9]+)?=[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*)*,writer=[0-9a-f]+$' THEN
+    IF header ~ '^[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*(,[A-Za-z0-9._:@+~/-]+(;[0-9]+)?=[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*)*'
+        '(,reads=checked)?,writer=[0-9a-f]+$'
+    THEN
         pieces := string_to_array(header, ',' || resource || '=');
         general := split_part(header, ',', 1);
         direct := split_part(pieces[2], ',', 1);
@@ -1280,6 +1349,184 @@ $$;
 CREATE FUNCTION ringfence.fits_limits(header text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
     RETURN octet_length(header) <= 8192 AND cardinality(string_to_array(header, '=')) - cardinality(string_to_array(header, ';')) <= 65;
+END $$;
+
+CREATE FUNCTION ringfence.unseen_items(item ringfence.written_resource, seen txid_snapshot, of_writer uuid, disregards_independent boolean)
+RETURNS text[] LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_ids bigint[] := ringfence.earlier_ids() || txid_current_if_assigned();
+    present txid_snapshot := txid_current_snapshot();
+    first_running bigint := txid_snapshot_xmin(seen);
+    complete_since timestamptz := (SELECT max(columns_since) FROM ringfence.protected_tables WHERE number > 0 AND family = item.family);
+BEGIN
+    IF seen IS NULL THEN
+        RETURN CASE WHEN ringfence.has_existed(item) THEN '{unknown}' ELSE '{}' END;
+    END IF;
+
+    RETURN ARRAY(
+        SELECT DISTINCT CASE WHEN part.changed_at < complete_since THEN 'unknown' ELSE part.name END
+        FROM ringfence.changes AS change, LATERAL (
+            SELECT unnest(coalesce(changed, '{unknown}')), change.changed_at WHERE newest IS NULL
+            UNION ALL
+            SELECT key, (value->>1)::timestamptz FROM jsonb_each(newest) WHERE coalesce((value->>5)::bigint, newest_merged_id) >= first_running
+        ) AS part (name, changed_at)
+        WHERE resource = ANY (ARRAY[item.resource, CASE WHEN ringfence.has_existed(item) THEN item.family END])
+            AND transaction_id >= first_running AND CASE
+                WHEN txid_visible_in_snapshot(transaction_id, seen) OR newest_merged_id < first_running THEN false
+                WHEN writer = of_writer OR (is_independent AND disregards_independent) THEN false
+                WHEN transaction_id = ANY (own_ids) THEN newest_merged_id IS NOT NULL OR resource = item.family
+                ELSE txid_visible_in_snapshot(transaction_id, present) END);
+END $$;
+
+CREATE FUNCTION ringfence.own_items(of_resource text) RETURNS text[] LANGUAGE plpgsql STABLE SET enable_seqscan = off AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+BEGIN
+    RETURN ARRAY(SELECT DISTINCT unnest(coalesce(nullif(changed, '{}'), '{unknown}')) FROM ringfence.changes
+        WHERE resource = of_resource AND transaction_id = own_id AND newest_merged_id IS NULL);
+END $$;
+
+CREATE FUNCTION ringfence.may_overlap(own text[], others text[], of_family text) RETURNS boolean LANGUAGE plpgsql STABLE SET jit = off AS $$
+DECLARE
+    generated_items text[];
+    key_items text[];
+BEGIN
+    SELECT coalesce(array_agg(item) FILTER (WHERE NOT is_key), '{}'), coalesce(array_agg(item) FILTER (WHERE is_key), '{}')
+    INTO generated_items, key_items FROM (
+        SELECT concat('updated ', relname, '.', attname) COLLATE "default" AS item, attname = ANY (columns) AS is_key
+        FROM ringfence.installed_recorders() JOIN pg_class ON pg_class.oid = relation JOIN pg_attribute ON attrelid = relation
+        WHERE family = of_family AND (attname = ANY (columns || generated) OR attgenerated <> '')) AS special;
+
+    own := ARRAY(SELECT unnest(own) EXCEPT SELECT unnest(generated_items));
+    others := ARRAY(SELECT unnest(others) EXCEPT SELECT unnest(generated_items));
+    RETURN own <> '{}' AND others <> '{}' AND (own && others OR ringfence.lacks_columns(ARRAY[of_family])
+        OR EXISTS (SELECT FROM unnest(own || others) AS item WHERE NOT starts_with(item, 'updated ') OR item = ANY (key_items)));
+END $$;
+
+CREATE FUNCTION ringfence.check_same_body(attempt jsonb, written ringfence.written_resource[], is_before_handler boolean DEFAULT false)
+RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    header text := translate(attempt->>'positions', E' \t', '');
+    item record;
+    writer text;
+    others text[];
+    rejection jsonb;
+BEGIN
+    IF (strpos(header, ';body=') > 0) IS NOT TRUE THEN
+        RETURN NULL;
+    END IF;
+
+    FOR item IN
+        SELECT listed, listed.resource, listed.family, sent.value AS read_position
+        FROM ringfence.position_items(header) AS sent JOIN unnest(written) AS listed ON sent.resource = listed.resource || ';body'
+        WHERE sent.kind = 'body' ORDER BY listed.resource, sent.value
+    LOOP
+        writer := CASE WHEN strpos(',' || header, ',' || item.resource || ';0=') = 0 THEN (ringfence.parse_positions(header)).writer END;
+        others := ringfence.unseen_items(item.listed, ringfence.snapshot_of(item.read_position, ringfence.epoch()), writer::uuid,
+            attempt @> '{"disregards_independent": true}');
+        CONTINUE WHEN others = '{}'
+            OR NOT ringfence.may_overlap(CASE WHEN is_before_handler THEN '{unknown}' ELSE ringfence.own_items(item.resource) END, others, item.family);
+
+        rejection := ringfence.refusal('stale_version', jsonb_build_object('resource', item.resource, 'resources', ARRAY[item.resource],
+            'same_body', true, 'detail', format('the body is that of a rejected write, and may undo a change to %s since the read on which that '
+                'write was based, so another read does not help; build the body from the new read, send that read''s ETag in `If-Match` to '
+                'confirm it, or read and write inside `retry_on_conflict`', item.resource)));
+        RETURN ringfence.explain_positions(rejection, attempt, concat_ws(',', item.read_position, 'writer=' || writer), written);
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.shared_resources(attempt jsonb) RETURNS ringfence.written_resource[] LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    reads text[] := ringfence.checked_reads(attempt->>'positions');
+    name text;
+    tables record;
+    stored_name text;
+    shared ringfence.written_resource[] := '{}';
+BEGIN
+    FOR name IN
+        SELECT scope FROM (
+            SELECT s FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text) WHERE m = 's'
+            UNION SELECT unnest(reads)) AS named (scope)
+        WHERE right(scope, 3) <> '/**' AND (
+            SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
+            FROM ringfence.protected_tables WHERE number > 0 AND scope ~ pattern)
+        ORDER BY scope COLLATE "C"
+    LOOP
+        tables := ringfence.tables_of(name);
+        IF tables.has_new_layout THEN
+            PERFORM ringfence.notice_layouts();
+        END IF;
+        stored_name := (ringfence.find_rows(name, needs_count => false)).stored_name;
+        shared := shared || ARRAY(
+            SELECT (coalesce(stored_name, name), family, stored_name IS NULL, false)::ringfence.written_resource FROM unnest(tables.families) AS family);
+    END LOOP;
+    RETURN shared;
+END $$;
+
+CREATE FUNCTION ringfence.check_shared(attempt jsonb, is_admitted boolean, is_final boolean DEFAULT false) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    is_checked_again boolean := attempt @> '{"compare": true}' AND attempt->>'deadline_ms' IS NULL;
+    own_timeout text;
+    shared ringfence.written_resource[];
+    sent record;
+    rejection jsonb;
+BEGIN
+    IF (attempt @> '{"grant": {"scopes": [{"m": "s"}]}}' OR attempt @> '{"grant": {"groups": [{"m": "s"}]}}'
+            OR ringfence.has_checked_reads(attempt->>'positions')) IS NOT TRUE
+        OR (is_admitted AND NOT is_checked_again)
+    THEN
+        RETURN NULL;
+    END IF;
+
+    own_timeout := current_setting('lock_timeout');
+    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout
+        WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN ringfence.yield_timeout_ms()
+        ELSE '1' END, true);
+    shared := ringfence.shared_resources(attempt);
+    PERFORM ringfence.lock_rows(resource, family) FROM unnest(shared) WHERE is_admitted OR NOT is_checked_again;
+    IF is_final AND ringfence.has_further_reads(attempt->>'positions', attempt->>'resource') THEN
+        PERFORM ringfence.lock_insertions(shared);
+    END IF;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+    IF shared = '{}' THEN
+        RETURN NULL;
+    END IF;
+
+    sent := ringfence.parse_positions(attempt->>'positions');
+    IF NOT sent.is_valid AND ringfence.has_checked_reads(attempt->>'positions') THEN
+        RETURN ringfence.invalid_positions();
+    END IF;
+    IF NOT sent.is_valid OR (sent.general = '{}' AND attempt #>> '{expected_versions,0}' IS NOT NULL
+        AND (ringfence.checks_positions(attempt) OR (attempt->>'positions' IS NOT NULL AND (is_admitted OR NOT attempt @> '{"summary": true}'))))
+    THEN
+        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail', format(
+            'the lease has %s as `shared`, which only a valid `Ringfence-Read-Position` can check; copy that header from the response to '
+            'your read, because an SDK adds it only to a write without `If-Match`', (shared[1]).resource)));
+    END IF;
+
+    rejection := ringfence.shared_conflict(attempt, attempt->>'positions', shared, 'the read on which this write is based');
+    IF rejection IS NULL AND attempt->>'approval' IS NOT NULL THEN
+        rejection := ringfence.shared_conflict(attempt, ringfence.approved_positions(attempt), shared,
+            'the read on which the approval is based, so the write needs a new approval');
+    END IF;
+    RETURN rejection;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.shared_conflict(attempt jsonb, header text, shared ringfence.written_resource[], basis text) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    result record := ringfence.find_conflicts(header, shared, attempt @> '{"disregards_independent": true}');
+    problem text;
+BEGIN
+    IF NOT result.has_position OR result.resources = '{}' THEN
+        RETURN NULL;
+    END IF;
+    problem := ringfence.describe_change(header, result.resources) || ' after ' || basis;
+    IF NOT result.resources && ringfence.checked_reads(attempt->>'positions') THEN
+        problem := replace(problem, '%s', '%s, which the lease has as `shared`,');
+    END IF;
+    RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources, problem, attempt), attempt, header, shared);
 END $$;
 
 CREATE FUNCTION ringfence.list_tables(max_tables integer) RETURNS oid[] LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
@@ -1374,16 +1621,16 @@ END $$;
 CREATE FUNCTION ringfence.table_shapes() RETURNS jsonb LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
 BEGIN
     RETURN (
-        WITH RECURSIVE tree (id, member, depth) AS (
-            SELECT oid, oid, 0 FROM pg_class
+        WITH RECURSIVE tree (id, member, depth, is_part) AS (
+            SELECT oid, oid, 0, true FROM pg_class
             WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' AND relnamespace <> 'ringfence'::regnamespace
                 AND (ringfence.replaced_rows('pg_namespace'::regclass) > 0 OR oid = ANY (ARRAY(SELECT relation FROM pg_locks
                     WHERE locktype = 'relation' AND pid = pg_backend_pid() AND mode = 'AccessExclusiveLock')))
             UNION ALL
-            SELECT id, inhparent, depth + 1 FROM tree JOIN pg_inherits ON inhrelid = member JOIN pg_class ON oid = member WHERE relispartition),
+            SELECT id, inhparent, depth + 1, relispartition FROM tree JOIN pg_inherits ON inhrelid = member JOIN pg_class ON oid = member),
         named AS (
             SELECT id, array_agg(format('%I.%I', nspname, relname) ORDER BY depth) AS names,
-                bool_or(EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e')) AS is_of_extension
+                bool_or(is_part AND EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e')) AS is_of_extension
             FROM tree JOIN pg_class ON pg_class.oid = member JOIN pg_namespace ON pg_namespace.oid = relnamespace GROUP BY id)
         SELECT jsonb_object_agg(id, jsonb_build_object('tree', names,
             'is_protected', EXISTS (SELECT FROM pg_trigger WHERE tgrelid = id AND ringfence.is_row_trigger(tgname, tgtype)),
@@ -1444,9 +1691,9 @@ BEGIN
     FOR written IN SELECT * FROM ringfence.written_tables() WHERE relkind = 'r' AND relpersistence <> 't' ORDER BY oid LOOP
         CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype));
         CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0);
-        CONTINUE WHEN EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
-            WHERE ringfence.name_of(member) IN (SELECT table_name FROM ringfence.excluded_tables)
-                OR EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
+        CONTINUE WHEN ringfence.is_excluded(written.oid)
+            OR EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
+                WHERE EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
 
         name := ringfence.name_of(coalesce(pg_partition_root(written.oid), written.oid));
         IF NOT counts_rows THEN
@@ -1795,6 +2042,11 @@ BEGIN
     RETURN ringfence.exceeds_approval(state, changes, written, uncovered);
 END $$;
 
+CREATE FUNCTION ringfence.advice_on_insertions() RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT '. A new row can get another ID in each try. If such rows belong to another resource, the service''s owner can list their '
+        'foreign key in `parts`, and if they are only a log, their table in `exclude`'::text
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.end_summary(is_settled boolean) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
     state jsonb := ringfence.current_write();
@@ -1930,8 +2182,9 @@ BEGIN
         END IF;
 
         IF past.has_protected_tables THEN
-            reads := CASE WHEN has_options OR claims @> '{"scopes": [{"m": "s"}]}' THEN ringfence.judge_reads(attempt, earlier_attempts > 0)
-                ELSE ringfence.check_reads(attempt) END;
+            reads := CASE WHEN has_options OR claims @> '{"scopes": [{"m": "s"}]}'
+                    OR ringfence.has_further_reads(attempt.positions, CASE WHEN attempt.compare THEN attempt.resource ELSE '' END)
+                THEN ringfence.judge_reads(attempt, earlier_attempts > 0) ELSE ringfence.check_reads(attempt) END;
             IF reads.rejection IS NOT NULL THEN
                 verdict := reads.rejection;
                 EXIT;
@@ -2078,7 +2331,7 @@ BEGIN
     END IF;
     IF ringfence.checks_positions(state->'attempt') THEN
         ignored := ringfence.lock_early(existing) IS NULL;
-        conflict := ringfence.check_written(state, written);
+        conflict := coalesce(ringfence.check_written(state, written), ringfence.check_same_body(state->'attempt', written));
     END IF;
     ignored := ringfence.reject_in_order(state, conflict,
         CASE WHEN ringfence.has_rules() THEN ringfence.check_rules(is_stopped => true) END) IS NULL;
@@ -2213,6 +2466,8 @@ BEGIN
         ringfence.set_state('earlier_ids', translate(earlier->>'ids', '[]', '{}')),
         ringfence.set_state('admitted', coalesce(earlier->>'admitted', '')), ringfence.set_state('deferred', earlier->>'deferred');
     EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
+    PERFORM set_config(name, '0', true) FROM unnest('{idle_in_transaction_session_timeout, transaction_timeout}'::text[]) AS name
+    WHERE current_setting(name, true) <> '0';
 
     IF NOT earlier ? 'write' THEN
         attempt := ringfence.typed_attempt_of(handle);
@@ -2382,7 +2637,7 @@ BEGIN
 
     UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
         changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
-        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
+        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers ELSE ringfence.kept_headers(of_headers) END,
         body = CASE WHEN of_status IS NOT NULL THEN of_body END,
         without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
         ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN now_unix_ms END,
@@ -2439,6 +2694,9 @@ CREATE FUNCTION ringfence.insert_record(
 DECLARE
     now_unix_ms bigint := ringfence.now_after(attempt.now_unix_ms);
 BEGIN
+    IF of_status IS NULL THEN
+        of_headers := ringfence.kept_headers(of_headers);
+    END IF;
     INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
         headers, body, without_answer, ended_unix_ms, changed_to, changed_fields, account, reference)
     VALUES (attempt.cluster, attempt.tenant, attempt.principal, attempt.key, attempt.fingerprint, attempt.resource, attempt.action, attempt.run,
@@ -2729,7 +2987,9 @@ BEGIN
         THEN
             result.rejection := ringfence.lack_of_own_read(ringfence.document_of(attempt), ringfence.members_of(result), is_effect);
         END IF;
-        IF own.relations IS NOT NULL AND own.version IS NOT NULL AND attempt.action <> 'create' THEN
+        IF own.relations IS NOT NULL AND own.version IS NOT NULL AND attempt.action <> 'create'
+            AND (strpos(attempt.positions, ';body=') > 0) IS NOT TRUE
+        THEN
             result.plain := (own.families, own.relations, own.stamps, own.sum - period.version_base, own.version, period.epoch,
                 period.restored_unix_ms)::ringfence.plain_subject;
         END IF;
@@ -2769,13 +3029,14 @@ DECLARE
     subject text := verdict->>'subject';
     sent record := ringfence.parse_positions(attempt->>'positions');
     is_outdated boolean := strpos(',' || translate(attempt->>'positions', E' \t', ''), ',' || subject || ';0=') > 0;
+    is_checked_read boolean := ringfence.has_checked_reads(attempt->>'positions') AND sent.direct ? subject;
+    own ringfence.written_resource[];
 BEGIN
     IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
         RAISE 'check_positions needs compare, and an external effect cannot disregard independent columns' USING ERRCODE = 'RF500';
     END IF;
     IF NOT sent.is_valid THEN
-        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
-            '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'));
+        RETURN ringfence.invalid_positions();
     END IF;
     IF subject IS NULL AND attempt #>> '{expected_versions,0}' IS NOT NULL THEN
         RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
@@ -2789,14 +3050,17 @@ BEGIN
         RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
     END IF;
 
-    IF (is_outdated OR CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) IS NOT TRUE THEN
+    IF (is_outdated OR is_checked_read
+        OR CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) IS NOT TRUE
+    THEN
         RETURN NULL;
     END IF;
     IF is_outdated THEN
         attempt := jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))));
     END IF;
-    RETURN ringfence.lack_of_read(attempt, ARRAY(SELECT (subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource
-        FROM jsonb_array_elements_text(verdict->'families') AS family));
+    own := ARRAY(SELECT (subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource
+        FROM jsonb_array_elements_text(verdict->'families') AS family);
+    RETURN coalesce(ringfence.lack_of_read(attempt, own), CASE WHEN is_effect THEN ringfence.check_same_body(attempt, own, is_before_handler => true) END);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.note_written() RETURNS boolean
@@ -2895,14 +3159,33 @@ BEGIN
         RETURN names::text;
     END IF;
 
+    RETURN ringfence.list_header((names || others) - ARRAY(SELECT jsonb_array_elements_text(ringfence.created_in(written))), is_partial);
+END $$;
+
+CREATE FUNCTION ringfence.created_header(state jsonb, written jsonb) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    names jsonb := ringfence.created_in(written) || coalesce(state->'nested_creations', '[]')
+        || coalesce((ringfence.earlier_commit() #>> '{result,created_resources}')::jsonb, '[]');
+    is_partial boolean := names ? '*' OR (coalesce(written ? 'change_count', false) AND ringfence.has_added_rows());
+BEGIN
+    IF names = '[]' AND NOT is_partial THEN
+        RETURN NULL;
+    END IF;
+    RETURN ringfence.list_header(names, is_partial);
+END $$;
+
+CREATE FUNCTION ringfence.created_in(written jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(jsonb_path_query_array(written, '$.changes[*] ? (@.kind == "created").resource'), '[]')
+$$;
+
+CREATE FUNCTION ringfence.list_header(names jsonb, is_partial boolean) RETURNS text LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
+BEGIN
     RETURN (
         SELECT coalesce(jsonb_agg(name ORDER BY place) FILTER (WHERE bytes <= 1016), '[]')
             || CASE WHEN is_partial OR max(bytes) > 1016 THEN '["*"]'::jsonb ELSE '[]' END
         FROM (
             SELECT name, min(place) AS place, sum(octet_length(name) + 4) OVER (ORDER BY min(place)) AS bytes
-            FROM jsonb_array_elements_text((names || others) - '*') WITH ORDINALITY AS listed (name, place)
-            WHERE NOT coalesce(written->'changes' @> jsonb_build_array(jsonb_build_object('resource', name, 'kind', 'created')), false)
-            GROUP BY name) AS sized)::text;
+            FROM jsonb_array_elements_text(names - '*') WITH ORDINALITY AS listed (name, place) GROUP BY name) AS sized)::text;
 END $$;
 
 CREATE FUNCTION ringfence.with_result(receipt jsonb, result jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
@@ -3090,6 +3373,65 @@ BEGIN
         'uncovered', uncovered, 'version_floor', ringfence.skip_versions());
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text, alike text[] DEFAULT NULL) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := ringfence.expand_grant(attempt->'grant');
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource, 'covers', NULL));
+    denial jsonb := ringfence.denial(attempt, of_resource);
+    blocker ringfence.operations;
+    collection text;
+    problem text;
+BEGIN
+    IF denial IS NOT NULL THEN
+        RETURN denial;
+    ELSIF verdict->>'error' = 'out_of_scope' THEN
+        IF ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'out_of_scope') THEN
+            RETURN NULL;
+        END IF;
+        collection := ringfence.collection_of_insertion(of_resource);
+        problem := 'which no scope of the grant covers; acquire a lease that includes ' || coalesce(collection || ringfence.advice_on_insertions(), 'it');
+        verdict := verdict || jsonb_strip_nulls(jsonb_build_object('scopes', nullif(ARRAY[collection], '{NULL}')));
+    ELSIF verdict->>'verdict' = 'refused' THEN
+        problem := format('on which the grant does not allow %s; check its mode and actions',
+            coalesce('the action `' || (verdict->>'action') || '`', 'this action'));
+    ELSIF verdict->'needs_approval' = 'true' AND NOT (CASE
+        WHEN attempt->'summary' = 'true' AND ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'approval_required') THEN true
+        WHEN ringfence.can_ask_for_resources(attempt) THEN true
+        ELSE (starts_with(of_resource, (attempt->>'resource') || '/') OR (claims @> '{"denials": true}' AND ringfence.is_covered(attempt, of_resource)))
+            AND ringfence.cover(jsonb_set(attempt, '{grant}', claims)) @> '{"needs_approval": true}' END)
+    THEN
+        verdict := ringfence.refusal('approval_required');
+        problem := 'which needs its own approval; change it in a separate write, or ' || CASE WHEN ringfence.is_covered(attempt, of_resource)
+            THEN 'upgrade the cluster and renew the lease, because `covers` needs a grant that marks denials'
+            ELSE 'ask the service''s owner to add it to the route''s `covers`, or to give the route `summary`' END;
+    ELSIF EXISTS (SELECT FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+    THEN
+        SELECT * INTO blocker FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown')
+            AND without_answer IS NULL;
+        IF NOT FOUND THEN
+            RETURN NULL;
+        END IF;
+        verdict := ringfence.unresolved(blocker, ringfence.now_of('{}'));
+        problem := 'on which another operation has no outcome yet; wait for it or resolve it';
+    ELSE
+        RETURN NULL;
+    END IF;
+    RETURN verdict || jsonb_build_object('resource', of_resource, 'detail', format('the write changes %s, %s', of_resource, problem));
+END $$;
+
+CREATE FUNCTION ringfence.collection_of_insertion(of_resource text) RETURNS text LANGUAGE plpgsql STABLE SET jit = off AS $$
+DECLARE
+    items text[] := ringfence.own_items(of_resource);
+BEGIN
+    RETURN (SELECT min(ringfence.collection_of(of_resource, family))
+        FROM ringfence.protected_tables, concat((parse_ident(table_name))[2]) AS label
+        WHERE is_parent AND of_resource ~ pattern AND 'inserted ' || label = ANY (items) AND 'deleted ' || label <> ALL (items));
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.check_changes() RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -3203,7 +3545,7 @@ BEGIN
     ELSIF attempt->'check_tables' = 'true' AND ringfence.write_depth() = 0 THEN
         ignored := ringfence.run_deferred(only_triggers => true) IS NULL;
     END IF;
-    ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true)) IS NULL;
+    ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true, is_final => true)) IS NULL;
     IF ringfence.has_notes() THEN
         ignored := ringfence.check_changes() IS NULL;
     END IF;
@@ -3239,12 +3581,14 @@ BEGIN
     IF ringfence.writer() IS NOT NULL THEN
         result := result || jsonb_build_object('changed', ringfence.changed_header(state, nullif(result->'written', 'null')));
     END IF;
+    result := result || jsonb_strip_nulls(jsonb_build_object('created_resources', ringfence.created_header(state, nullif(result->'written', 'null'))));
     ignored := ringfence.end_write() IS NULL;
 
-    IF state ? 'outer' AND result ? 'changed' THEN
+    IF state ? 'outer' THEN
         state := ringfence.current_write();
-        PERFORM ringfence.set_state('write', jsonb_set(state, '{nested_changes}',
-            coalesce(state->'nested_changes', '[]') || (result->>'changed')::jsonb)::text);
+        PERFORM ringfence.set_state('write', (state || jsonb_build_object(
+            'nested_changes', coalesce(state->'nested_changes', '[]') || coalesce(result->>'changed', '[]')::jsonb,
+            'nested_creations', coalesce(state->'nested_creations', '[]') || coalesce(result->>'created_resources', '[]')::jsonb))::text);
     END IF;
     RETURN result;
 END $$;
@@ -3354,9 +3698,12 @@ DECLARE
     version text := result->>'version';
     is_created boolean := result ? 'created';
 BEGIN
+    IF result ? 'created_resources' THEN
+        added := added || ARRAY[['ringfence-created', result->>'created_resources']];
+    END IF;
     IF is_created THEN
         IF made IS NOT NULL THEN
-            result := '{"protected": false, "version": null}';
+            result := '{"protected": false, "version": null}' || jsonb_strip_nulls(jsonb_build_object('created_resources', result->'created_resources'));
         ELSIF headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
             headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))');
             added := added || ARRAY[['ringfence-resource', result->>'created']];
@@ -3434,7 +3781,8 @@ BEGIN
         IF NOT EXISTS (SELECT FROM ringfence.fence_holders
             WHERE fence = (claims->>'fence')::bigint AND cluster = claims->>'iss' AND tenant = claims->>'tenant')
         THEN
-            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true));
+            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true, 'retry_after_ms',
+                (SELECT greatest((failover_unix_ms + 5999) / 1000 * 1000 - ringfence.now_after(NULL), 0) FROM ringfence.history WHERE is_only_row)));
         END IF;
     END IF;
     RETURN NULL;
@@ -3545,8 +3893,13 @@ DECLARE
     document jsonb := ringfence.document_of(attempt);
     has_summary boolean := document @> '{"summary": true}';
     needs_writer boolean := has_summary AND attempt.positions IS NULL AND NOT ringfence.checks_positions(document);
+    has_further_reads boolean := ringfence.has_further_reads(attempt.positions, attempt.resource);
     reads ringfence.read_check;
 BEGIN
+    IF has_further_reads THEN
+        PERFORM ringfence.queue_behind_readers(attempt.positions, attempt.resource);
+    END IF;
+
     IF needs_writer THEN
         document := document || '{"positions": ""}';
         attempt := ringfence.typed_attempt(document);
@@ -3555,7 +3908,7 @@ BEGIN
     IF needs_writer THEN
         reads.response_position := NULL;
     END IF;
-    IF has_summary OR document @> '{"grant": {"scopes": [{"m": "s"}]}}' THEN
+    IF has_summary OR has_further_reads OR document @> '{"grant": {"scopes": [{"m": "s"}]}}' THEN
         reads.plain := NULL;
     END IF;
 
@@ -4046,7 +4399,8 @@ BEGIN
     IF ringfence.has_resized_subject() THEN
         version := CASE WHEN (ringfence.find_rows(ringfence.subject(), needs_count => false)).row_count > 0 THEN version END;
     END IF;
-    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed');
+    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed')
+        || jsonb_strip_nulls(jsonb_build_object('created_resources', result->'created_resources'));
 END $$;
 
 CREATE FUNCTION ringfence.claim_personal_effect(effect jsonb) RETURNS jsonb LANGUAGE plpgsql SET lock_timeout = '10s' AS $$
@@ -4170,10 +4524,13 @@ BEGIN
     now_unix_ms := ringfence.now_of(clock);
     RETURN jsonb_build_object('fenced', claims @> '{"scopes": [{"m": "x"}]}', 'records', (
         SELECT coalesce(jsonb_object_agg(key, jsonb_build_object('state', ringfence.state_at(operation, now_unix_ms), 'status', status,
-            'headers', CASE WHEN is_shown THEN headers END, 'body', CASE WHEN is_shown THEN replace(encode(body, 'base64'), E'\n', '') END)), '{}')
-        FROM ringfence.operations AS operation, LATERAL (
-            SELECT responses AND status IS NOT NULL AND now_unix_ms < ended_unix_ms + retention_ms AND (operation.account <> look_up.account) IS NOT TRUE
-                AND jsonb_path_query_array(claims, '$.scopes[*].s') ?| (ringfence.covering(resource) || resource) AS is_shown) AS checked
+            'headers', CASE WHEN is_shown THEN headers END, 'body', CASE WHEN is_shown THEN replace(encode(body, 'base64'), E'\n', '') END)
+            || jsonb_strip_nulls(jsonb_build_object('kept_headers', CASE WHEN is_shown THEN NULL WHEN may_see THEN ringfence.kept_headers(headers)
+                ELSE nullif(jsonb_path_query_array(ringfence.kept_headers(headers), 'strict $[*] ? (@[0] like_regex "position$" flag "i")'), '[]') END))), '{}')
+        FROM ringfence.operations AS operation,
+            LATERAL (SELECT responses AND (operation.account <> look_up.account) IS NOT TRUE
+                AND jsonb_path_query_array(claims, '$.scopes[*].s') ?| (ringfence.covering(resource) || resource) AS may_see) AS allowed,
+            LATERAL (SELECT may_see AND status IS NOT NULL AND now_unix_ms < ended_unix_ms + retention_ms AS is_shown) AS checked
         WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = ANY (keys)));
 END $$;
 
@@ -4447,7 +4804,7 @@ END $$;
 
 CREATE FUNCTION ringfence.begin_read(
     resource text DEFAULT NULL, is_direct boolean DEFAULT false, needs_position boolean DEFAULT true,
-    OUT read_position text, OUT version bigint, OUT direct_header text, OUT families jsonb
+    OUT read_position text, OUT version bigint, OUT direct_header text, OUT families jsonb, OUT started text
 ) LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' AS $$
 DECLARE
     subtrees text[];
@@ -4456,6 +4813,7 @@ BEGIN
         version := ringfence.version(resource);
     ELSIF resource IS NULL THEN
         read_position := ringfence.read_position();
+        started := CASE WHEN is_direct THEN concat_ws(' ', read_position, txid_current_snapshot()) END;
     ELSE
         direct_header := ringfence.direct_read(resource);
         read_position := split_part(split_part(direct_header, ',', 1), '=', 2);
@@ -4470,6 +4828,32 @@ BEGIN
         ELSE
             families := '[]';
         END IF;
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.finish_read(resource text, started text, OUT version bigint, OUT direct_header text)
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    read_position text := split_part(started, ' ', 1);
+    seen txid_snapshot := split_part(started, ' ', 2);
+    present txid_snapshot := txid_current_snapshot();
+    own_id bigint := txid_current_if_assigned();
+    current_row record := ringfence.find_version(resource);
+    name text := coalesce(current_row.stored_name, resource);
+    names text[] := (ringfence.tables_of(name)).families || name;
+    unseen_weight bigint;
+BEGIN
+    direct_header := name || '=' || read_position;
+    IF starts_with(read_position, ringfence.epoch()) IS NOT TRUE THEN
+        RETURN;
+    END IF;
+
+    SELECT coalesce(sum(weight), 0) INTO unseen_weight FROM ringfence.changes AS change
+    WHERE change.resource = ANY (names) AND transaction_id >= txid_snapshot_xmin(seen) AND (newest_merged_id < txid_snapshot_xmin(seen)) IS NOT TRUE
+        AND (transaction_id = own_id OR (NOT txid_visible_in_snapshot(transaction_id, seen) AND txid_visible_in_snapshot(transaction_id, present)));
+    version := current_row.version - unseen_weight;
+    IF unseen_weight = 0 THEN
+        direct_header := concat_ws(',', direct_header, name || ';' || version || '=' || read_position);
     END IF;
 END $$;
 
@@ -4563,6 +4947,13 @@ BEGIN
         result := ringfence.settle_if_open(attempt, handle, state = 'succeeded');
     END IF;
 
+    IF status IS NULL AND state = 'succeeded' THEN
+        verdict := ringfence.verdict_of(handle);
+        headers := coalesce(nullif(headers, 'null'), '[]');
+        IF verdict ? 'position' AND NOT headers @> '[["ringfence-read-position"]]' THEN
+            headers := headers || to_jsonb(ARRAY[['ringfence-read-position', verdict->>'position']]);
+        END IF;
+    END IF;
     response := ringfence.with_version(result, headers, version);
     IF attempt.is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
         ignored := ringfence.insert_record(attempt, status, response.headers, body, state, response.made, fields, reference);
@@ -4701,6 +5092,23 @@ CREATE FUNCTION ringfence.statement_triggers_script(relation regclass, table_num
         $commands$, relation, table_number)
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.told(operation ringfence.operations, told_as text, retention_ms bigint, now_unix_ms bigint)
+RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN operation.without_answer = 'too_large' THEN
+            ringfence.refusal('answer_too_large',
+                jsonb_strip_nulls(jsonb_build_object('state', operation.state, 'kept_headers', ringfence.kept_headers(operation.headers))))
+        WHEN operation.status IS NULL OR operation.ended_unix_ms + retention_ms <= now_unix_ms THEN
+            ringfence.refusal('key_retired', jsonb_build_object('state', operation.state))
+        ELSE jsonb_build_object('verdict', 'done', 'outcome', told_as, 'state', operation.state,
+            'status', operation.status, 'headers', operation.headers, 'body', encode(operation.body, 'base64')) END
+$$;
+
+CREATE FUNCTION ringfence.invalid_positions() RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+        '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'))
+$$;
+
 CREATE FUNCTION ringfence.lack_of_atomic(route text) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
         'the route %s commits more than once, so a rejection could leave half a write, and nothing was done; the service''s owner must set '
@@ -4722,11 +5130,59 @@ CREATE OR REPLACE FUNCTION ringfence.comparison_source(relation regclass) RETURN
     SELECT 'changed := ' || ringfence.changed_items_source(relation, '{}') || ';'
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.edits_in(records ringfence.changes[], seen txid_snapshot, unseen_weight bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    WITH items AS (
+        SELECT *, row_number() OVER (ORDER BY changed_at DESC, item) AS place FROM ringfence.newest_changes(records, seen)
+        WHERE later_weight < unseen_weight IS NOT FALSE AND (seen IS NOT NULL
+            AND changed_at < (SELECT to_timestamp(restored_unix_ms / 1000.0) FROM ringfence.history WHERE is_only_row)) IS NOT TRUE),
+    edits AS (
+        SELECT row_number() OVER (ORDER BY min(place)) AS place, ringfence.describe_items(array_agg(item)) - 'is_incomplete'
+            || jsonb_strip_nulls(jsonb_build_object('actor', actor, 'run', run,
+                'at', to_char(max(changed_at) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'))) AS edit
+        FROM items WHERE place <= 32 GROUP BY id, actor, run)
+    SELECT jsonb_build_object('edits', coalesce(jsonb_agg(edit ORDER BY place) FILTER (WHERE place <= 8), '[]'), 'is_incomplete',
+        count(*) NOT BETWEEN 1 AND 8 OR EXISTS (SELECT FROM items WHERE item = 'unknown' OR place > 32))
+    FROM edits
+$$;
+
+CREATE FUNCTION ringfence.has_further_reads(header text, resource text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN ringfence.has_checked_reads(header)
+        THEN replace(header, ',' || resource || '=', ',') ~ '(^|,)[^,;=]+=[0-9a-f]+[.]' ELSE false END
+$$;
+
+CREATE FUNCTION ringfence.conflict_rejection(error text, resources text[], problem text, attempt jsonb DEFAULT NULL) RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal(error, jsonb_build_object('resource', resources[1], 'resources', resources[:64], 'detail',
+        format(problem, CASE WHEN cardinality(resources) > 64 THEN 'more than 64 resources' ELSE array_to_string(resources, ', ') END) || CASE
+            WHEN ringfence.has_checked_reads(attempt->>'positions') THEN '; read again, and check whether your change is still needed'
+            WHEN cardinality(resources) > 64 THEN '; a write can have only 64 direct reads, so read and write inside `retry_on_conflict`, '
+                'or split the write'
+            WHEN ringfence.is_parentless(array_to_string(resources, ',')) THEN '; `~null` marks a row without a parent, which has no URL '
+                'to read, so read and write inside `retry_on_conflict`, or in a new run'
+            ELSE '; read each resource at its own URL, without a query, and check whether your change is still needed'
+                || CASE error WHEN 'stale_version' THEN '; no other read helps, so if one has no such URL, read and write inside '
+                    '`retry_on_conflict`, or in a new run' ELSE '' END END))
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.epoch() RETURNS text LANGUAGE sql STABLE AS $$ SELECT (ringfence.current_period()).epoch $$;
+
+CREATE FUNCTION ringfence.is_excluded(relation oid) RETURNS boolean LANGUAGE sql STABLE AS $$
+    WITH RECURSIVE tree (member) AS (SELECT relation UNION SELECT inhparent FROM tree JOIN pg_inherits ON inhrelid = member)
+    SELECT EXISTS (SELECT FROM tree WHERE ringfence.name_of(member) IN (SELECT table_name FROM ringfence.excluded_tables))
+$$;
 
 CREATE FUNCTION ringfence.may_have_altered_tables() RETURNS boolean LANGUAGE sql AS $$
     SELECT current_setting('track_counts') = 'off' OR ringfence.replaced_rows('pg_class'::regclass) + ringfence.replaced_rows('pg_attribute'::regclass)
         + ringfence.replaced_rows('pg_inherits'::regclass) + ringfence.replaced_rows('pg_namespace'::regclass) > 0
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.lack_of_scopes(unleased text[], written ringfence.written_resource[]) RETURNS jsonb LANGUAGE sql AS $$
+    SELECT ringfence.refusal('out_of_scope', jsonb_build_object('resource', unleased[1], 'scopes', scopes[:64], 'detail',
+        format('the write changes %s, which no scope of the grant covers; acquire a lease that includes %s',
+            unleased[1] || CASE WHEN cardinality(unleased) > 1 THEN format(' and %s more', cardinality(unleased) - 1) ELSE '' END,
+            array_to_string(scopes[:64], ', '))
+        || CASE WHEN EXISTS (SELECT FROM unnest(written) WHERE is_new AND resource = ANY (unleased)) THEN ringfence.advice_on_insertions() ELSE '' END))
+    FROM ringfence.scopes_for(unleased, written, 64) AS scopes
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.listed_rows(changes ringfence.row_change[]) RETURNS TABLE (place bigint, item ringfence.row_change, entry jsonb)

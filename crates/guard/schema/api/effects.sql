@@ -91,7 +91,8 @@ BEGIN
     IF ringfence.has_resized_subject() THEN
         version := CASE WHEN (ringfence.find_rows(ringfence.subject(), needs_count => false)).row_count > 0 THEN version END;
     END IF;
-    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed');
+    RETURN first_result || jsonb_build_object('version', version, 'written', result->'written', 'changed', result->'changed')
+        || jsonb_strip_nulls(jsonb_build_object('created_resources', result->'created_resources'));
 END $$;
 
 -- Admits a person's effect, and returns a verdict. A `permitted` one is the argument of `end_personal_effect`, and has an `attempt` if the

@@ -6,6 +6,9 @@
 --
 -- The last two need `responses`, a grant that covers the resource, and the record's own account. Another account still gets the rest: a
 -- worker that takes over a job may have no credentials yet, and would repeat a write whose record is hidden.
+--
+-- A record without `headers` has `kept_headers`. Unless those three conditions hold, that is only the position, without which the job's
+-- later writes would conflict with this one.
 CREATE FUNCTION ringfence.look_up(
     claims jsonb, keys text[], responses boolean DEFAULT false, account text DEFAULT NULL,
     leeway_ms bigint DEFAULT 5000, retention_ms bigint DEFAULT 86400000, now_unix_ms bigint DEFAULT NULL
@@ -26,10 +29,13 @@ BEGIN
     now_unix_ms := ringfence.now_of(clock);
     RETURN jsonb_build_object('fenced', claims @> '{"scopes": [{"m": "x"}]}', 'records', (
         SELECT coalesce(jsonb_object_agg(key, jsonb_build_object('state', ringfence.state_at(operation, now_unix_ms), 'status', status,
-            'headers', CASE WHEN is_shown THEN headers END, 'body', CASE WHEN is_shown THEN replace(encode(body, 'base64'), E'\n', '') END)), '{}')
-        FROM ringfence.operations AS operation, LATERAL (
-            SELECT responses AND status IS NOT NULL AND now_unix_ms < ended_unix_ms + retention_ms AND (operation.account <> look_up.account) IS NOT TRUE
-                AND jsonb_path_query_array(claims, '$.scopes[*].s') ?| (ringfence.covering(resource) || resource) AS is_shown) AS checked
+            'headers', CASE WHEN is_shown THEN headers END, 'body', CASE WHEN is_shown THEN replace(encode(body, 'base64'), E'\n', '') END)
+            || jsonb_strip_nulls(jsonb_build_object('kept_headers', CASE WHEN is_shown THEN NULL WHEN may_see THEN ringfence.kept_headers(headers)
+                ELSE nullif(jsonb_path_query_array(ringfence.kept_headers(headers), 'strict $[*] ? (@[0] like_regex "position$" flag "i")'), '[]') END))), '{}')
+        FROM ringfence.operations AS operation,
+            LATERAL (SELECT responses AND (operation.account <> look_up.account) IS NOT TRUE
+                AND jsonb_path_query_array(claims, '$.scopes[*].s') ?| (ringfence.covering(resource) || resource) AS may_see) AS allowed,
+            LATERAL (SELECT may_see AND status IS NOT NULL AND now_unix_ms < ended_unix_ms + retention_ms AS is_shown) AS checked
         WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = ANY (keys)));
 END $$;
 

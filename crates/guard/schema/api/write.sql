@@ -115,6 +115,13 @@ BEGIN
         result := ringfence.settle_if_open(attempt, handle, state = 'succeeded');
     END IF;
 
+    IF status IS NULL AND state = 'succeeded' THEN
+        verdict := ringfence.verdict_of(handle);
+        headers := coalesce(nullif(headers, 'null'), '[]');
+        IF verdict ? 'position' AND NOT headers @> '[["ringfence-read-position"]]' THEN
+            headers := headers || to_jsonb(ARRAY[['ringfence-read-position', verdict->>'position']]);
+        END IF;
+    END IF;
     response := ringfence.with_version(result, headers, version);
     IF attempt.is_deferred AND ringfence.state('continued_key') IS DISTINCT FROM attempt.key THEN
         ignored := ringfence.insert_record(attempt, status, response.headers, body, state, response.made, fields, reference);

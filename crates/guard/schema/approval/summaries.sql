@@ -120,8 +120,15 @@ CREATE FUNCTION ringfence.lack_of_scopes(unleased text[], written ringfence.writ
     SELECT ringfence.refusal('out_of_scope', jsonb_build_object('resource', unleased[1], 'scopes', scopes[:64], 'detail',
         format('the write changes %s, which no scope of the grant covers; acquire a lease that includes %s',
             unleased[1] || CASE WHEN cardinality(unleased) > 1 THEN format(' and %s more', cardinality(unleased) - 1) ELSE '' END,
-            array_to_string(scopes[:64], ', '))))
+            array_to_string(scopes[:64], ', '))
+        || CASE WHEN EXISTS (SELECT FROM unnest(written) WHERE is_new AND resource = ANY (unleased)) THEN ringfence.advice_on_insertions() ELSE '' END))
     FROM ringfence.scopes_for(unleased, written, 64) AS scopes
+$$;
+
+-- Returns the end of the message for a new resource outside the grant.
+CREATE FUNCTION ringfence.advice_on_insertions() RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT '. A new row can get another ID in each try. If such rows belong to another resource, the service''s owner can list their '
+        'foreign key in `parts`, and if they are only a log, their table in `exclude`'::text
 $$;
 
 -- Returns the resources that another writer has changed after a position.

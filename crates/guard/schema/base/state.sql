@@ -71,6 +71,7 @@ $$;
 --                            enclosing writes had made. Without an approval that the route needs, also `earlier_tables`, the result of
 --                            `written_tables` from before the handler.
 --   noted, nested_changes    The changed resources, for the receipt and the response.
+--   nested_creations         The resources that nested writes have created.
 CREATE FUNCTION ringfence.current_write() RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT ringfence.is_guarded() THEN

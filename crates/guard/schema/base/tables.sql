@@ -93,7 +93,7 @@ CREATE TABLE ringfence.operations (
     reference text,
     -- The stored response. If a finished operation has none, `without_answer` is the reason: `too_large` or `retired`.
     -- `rolled_back` marks an unknown outcome from `record_unknown`, which does not block its resource. Nor does `partial`, which
-    -- marks an unfinished write whose handler has committed.
+    -- marks an unfinished write whose handler has committed. With `too_large`, `headers` has those of `kept_headers`.
     status integer,
     headers jsonb,
     body bytea,

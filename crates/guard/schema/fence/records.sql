@@ -66,13 +66,21 @@ BEGIN
     RETURN FOUND;
 END $$;
 
+-- Returns the headers that a record keeps even if its response is not stored, or null if there are none. With them, a caller that has lost
+-- the response learns what its write has created, and that those changes are its own.
+CREATE FUNCTION ringfence.kept_headers(headers jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT nullif(jsonb_path_query_array(headers, 'strict $[*] ? (@[0] like_regex "^ringfence-(read-position|changed|created)$" flag "i")',
+        silent => true), '[]')
+$$;
+
 -- Returns the verdict that replays a finished operation, or a rejection if its response is not stored or is past its retention.
 -- `told_as` is the outcome to report: `replayed` or `reused`.
 CREATE FUNCTION ringfence.told(operation ringfence.operations, told_as text, retention_ms bigint, now_unix_ms bigint)
 RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
         WHEN operation.without_answer = 'too_large' THEN
-            ringfence.refusal('answer_too_large', jsonb_build_object('state', operation.state))
+            ringfence.refusal('answer_too_large',
+                jsonb_strip_nulls(jsonb_build_object('state', operation.state, 'kept_headers', ringfence.kept_headers(operation.headers))))
         WHEN operation.status IS NULL OR operation.ended_unix_ms + retention_ms <= now_unix_ms THEN
             ringfence.refusal('key_retired', jsonb_build_object('state', operation.state))
         ELSE jsonb_build_object('verdict', 'done', 'outcome', told_as, 'state', operation.state,

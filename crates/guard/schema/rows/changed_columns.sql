@@ -78,10 +78,13 @@ END $$;
 
 -- Returns the `edits` of these records, newest first, and `is_incomplete`. It has the changes that a snapshot does not see, or else those
 -- that make up the last `unseen_weight` of the version. A version does not show the order of commits, so that goes by their times.
+--
+-- A snapshot is later than the last restore, but need not see the transaction IDs that were restored from another server.
 CREATE FUNCTION ringfence.edits_in(records ringfence.changes[], seen txid_snapshot, unseen_weight bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
     WITH items AS (
         SELECT *, row_number() OVER (ORDER BY changed_at DESC, item) AS place FROM ringfence.newest_changes(records, seen)
-        WHERE later_weight < unseen_weight IS NOT FALSE),
+        WHERE later_weight < unseen_weight IS NOT FALSE AND (seen IS NOT NULL
+            AND changed_at < (SELECT to_timestamp(restored_unix_ms / 1000.0) FROM ringfence.history WHERE is_only_row)) IS NOT TRUE),
     edits AS (
         SELECT row_number() OVER (ORDER BY min(place)) AS place, ringfence.describe_items(array_agg(item)) - 'is_incomplete'
             || jsonb_strip_nulls(jsonb_build_object('actor', actor, 'run', run,

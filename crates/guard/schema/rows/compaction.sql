@@ -134,7 +134,9 @@ BEGIN
         FROM grouped GROUP BY resource, is_independent)
     INSERT INTO ringfence.changes (resource, weight, transaction_id, writer, is_independent, newest_merged_id, changed_at, newest)
     SELECT resource, weight, txid_current(), writer, is_independent, id, changed_at, (
-        SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight))
+        SELECT jsonb_object_agg(item, jsonb_build_array(part.id, part.changed_at, actor, run, later_weight, (
+            SELECT max(CASE WHEN newest IS NULL THEN transaction_id ELSE coalesce((newest->item->>5)::bigint, transaction_id) END)
+            FROM unnest(records) WHERE coalesce(newest ? item, item = ANY (coalesce(changed, '{unknown}'))))))
         FROM ringfence.newest_changes(records, NULL) AS part)
     FROM summed;
 END $$;

@@ -55,7 +55,7 @@ BEGIN
     END IF;
 
     ignored := ringfence.lock_resources(written) IS NULL;
-    RETURN ringfence.check_written(state, written);
+    RETURN coalesce(ringfence.check_written(state, written), ringfence.check_same_body(state->'attempt', written));
 END $$;
 
 -- Returns a rejection unless the positions of a write allow it to change these resources. `state` is its `current_write()`.
@@ -189,7 +189,7 @@ BEGIN
             'the write changes %s, but has no `Ringfence-Read-Position` from a read');
     ELSIF result.resources <> '{}' THEN
         RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
-                ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based'),
+                ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based', attempt),
             attempt, attempt->>'positions', written);
     ELSIF attempt->>'approval' IS NULL THEN
         RETURN NULL;
@@ -211,7 +211,7 @@ BEGIN
     ELSIF result.has_position THEN
         RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources,
                 ringfence.describe_change(ringfence.approved_positions(attempt), result.resources)
-                    || ' after the read on which the approval is based, so the write needs a new approval'),
+                    || ' after the read on which the approval is based, so the write needs a new approval', attempt),
             attempt, ringfence.approved_positions(attempt), written);
     END IF;
     RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
@@ -335,12 +335,23 @@ BEGIN
 END $$;
 
 -- Builds a rejection that names the resources to read. They replace `%s` in `problem`.
-CREATE FUNCTION ringfence.conflict_rejection(error text, resources text[], problem text) RETURNS jsonb LANGUAGE sql STABLE AS $$
-    SELECT ringfence.refusal(error, jsonb_build_object('resource', resources[1], 'resources', resources[:64], 'detail', CASE
-        WHEN cardinality(resources) > 64 THEN format(problem, 'more than 64 resources')
-            || '; split the write into parts of at most 64, and read the resources of each part'
-        ELSE format(problem, array_to_string(resources, ', '))
-            || '; read each resource at its own URL, without a query, and check whether your change is still needed'
-            || CASE WHEN ringfence.is_parentless(array_to_string(resources, ','))
-                THEN '; `~null` marks a row without a parent, which has no such URL, so repeat all reads in a new run' ELSE '' END END))
+--
+-- Only a direct read renews the position of a resource. Another service may have its URL, so no guard can tell that there is none.
+CREATE FUNCTION ringfence.conflict_rejection(error text, resources text[], problem text, attempt jsonb DEFAULT NULL) RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal(error, jsonb_build_object('resource', resources[1], 'resources', resources[:64], 'detail',
+        format(problem, CASE WHEN cardinality(resources) > 64 THEN 'more than 64 resources' ELSE array_to_string(resources, ', ') END) || CASE
+            WHEN ringfence.has_checked_reads(attempt->>'positions') THEN '; read again, and check whether your change is still needed'
+            WHEN cardinality(resources) > 64 THEN '; a write can have only 64 direct reads, so read and write inside `retry_on_conflict`, '
+                'or split the write'
+            WHEN ringfence.is_parentless(array_to_string(resources, ',')) THEN '; `~null` marks a row without a parent, which has no URL '
+                'to read, so read and write inside `retry_on_conflict`, or in a new run'
+            ELSE '; read each resource at its own URL, without a query, and check whether your change is still needed'
+                || CASE error WHEN 'stale_version' THEN '; no other read helps, so if one has no such URL, read and write inside '
+                    '`retry_on_conflict`, or in a new run' ELSE '' END END))
+$$;
+
+CREATE FUNCTION ringfence.invalid_positions() RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+        '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'))
 $$;

@@ -15,6 +15,8 @@
 --   POSITION                    Applies to every resource that has none of its own.
 --   RESOURCE=POSITION           From a direct read, which has shown all of the resource.
 --   RESOURCE;VERSION=POSITION   The version of that read. The position ties it to the read and to its epoch.
+--   RESOURCE;body=POSITION      The request's body was first sent on the basis of this older position. See `same_body.sql`.
+--   reads=checked               Each resource with a direct read must not have changed, even if the write leaves it alone.
 --   writer=ID                   The writer whose own changes do not conflict.
 --   RESOURCE;0=POSITION         They do if this is the route's resource, because the caller's copy is older. The position has no meaning.
 --
@@ -88,11 +90,13 @@ BEGIN
     RETURN format('%s:%s:%s', first_running, first_unseen, array_to_string(running, ','));
 END $$;
 
--- Returns the kind of a header's item: `general`, `direct`, `version`, `writer`, or null if it is invalid.
+-- Returns the kind of a header's item: `general`, `direct`, `version`, `body`, `checked`, `writer`, or null if it is invalid.
 CREATE FUNCTION ringfence.position_kind(item text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
         WHEN item ~ '^writer=[0-9a-f]{32}$' THEN 'writer'
-        WHEN item !~ '^([A-Za-z0-9._:@+~/-]+(;[0-9]{1,19})?=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+        WHEN item = 'reads=checked' THEN 'checked'
+        WHEN item !~ '^([A-Za-z0-9._:@+~/-]+(;[0-9]{1,19}|;body)?=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+        WHEN strpos(item, ';body=') > 0 THEN 'body'
         WHEN strpos(item, ';') > 0 THEN 'version'
         WHEN strpos(item, '=') > 0 THEN 'direct'
         ELSE 'general' END
@@ -209,7 +213,9 @@ DECLARE
     sent record;
 BEGIN
     -- Counted repetitions would make this expression many times slower, so the lengths are checked apart.
-    IF header ~ '^[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*(,[A-Za-z0-9._:@+~/-]+(;[0-9]+)?=[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*)*,writer=[0-9a-f]+$' THEN
+    IF header ~ '^[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*(,[A-Za-z0-9._:@+~/-]+(;[0-9]+)?=[0-9a-f]+[.][0-9a-f]+(-[0-9a-f]+)*)*'
+        '(,reads=checked)?,writer=[0-9a-f]+$'
+    THEN
         pieces := string_to_array(header, ',' || resource || '=');
         general := split_part(header, ',', 1);
         direct := split_part(pieces[2], ',', 1);

@@ -1,24 +1,28 @@
 -- Rows that a write has only read
 --
 -- A `shared` scope keeps other agents out, but not people. So a scope that names one protected resource is checked against the write's
--- position, like a resource that it changes. A subtree is not, because a busy one would never pass.
+-- position, like a resource that it changes. A subtree is not, because a busy one would never pass. The item `reads=checked` of
+-- the header adds the resources that the caller has read directly, whether or not its lease covers them.
 --
 -- Admission checks first, which keeps a stale write from its handler and its approver. `settle` locks the rows and checks again, so a
 -- person has either committed, which that check sees, or waits for the commit. An external effect and a route with its own version column
 -- have no such second check, and lock the rows at their admission.
 
--- Returns the resources of an attempt's shared scopes, as the triggers spell them. `is_new` means that one has no row. A table in a schema
--- that this role cannot use belongs to another service, as one in another database does.
+-- Returns the resources of an attempt's shared scopes and checked reads, as the triggers spell them. `is_new` means that one has no row.
+-- A table in a schema that this role cannot use belongs to another service, as one in another database does.
 CREATE FUNCTION ringfence.shared_resources(attempt jsonb) RETURNS ringfence.written_resource[] LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
+    reads text[] := ringfence.checked_reads(attempt->>'positions');
     name text;
     tables record;
     stored_name text;
     shared ringfence.written_resource[] := '{}';
 BEGIN
     FOR name IN
-        SELECT scope FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text), concat(s) AS scope
-        WHERE m = 's' AND right(scope, 3) <> '/**' AND (
+        SELECT scope FROM (
+            SELECT s FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text) WHERE m = 's'
+            UNION SELECT unnest(reads)) AS named (scope)
+        WHERE right(scope, 3) <> '/**' AND (
             SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
             FROM ringfence.protected_tables WHERE number > 0 AND scope ~ pattern)
         ORDER BY scope COLLATE "C"
@@ -34,9 +38,9 @@ BEGIN
     RETURN shared;
 END $$;
 
--- Returns a rejection if a resource of a shared scope has changed since the reads of the write or of its approval. A write without a
--- position is based on no read that could be checked.
-CREATE FUNCTION ringfence.check_shared(attempt jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+-- Returns a rejection if one of those resources has changed since the reads of the write or of its approval. A write without a position
+-- is based on no read that could be checked. `is_final` means that the commit follows.
+CREATE FUNCTION ringfence.check_shared(attempt jsonb, is_admitted boolean, is_final boolean DEFAULT false) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     is_checked_again boolean := attempt @> '{"compare": true}' AND attempt->>'deadline_ms' IS NULL;
     own_timeout text;
@@ -44,7 +48,8 @@ DECLARE
     sent record;
     rejection jsonb;
 BEGIN
-    IF (attempt @> '{"grant": {"scopes": [{"m": "s"}]}}' OR attempt @> '{"grant": {"groups": [{"m": "s"}]}}') IS NOT TRUE
+    IF (attempt @> '{"grant": {"scopes": [{"m": "s"}]}}' OR attempt @> '{"grant": {"groups": [{"m": "s"}]}}'
+            OR ringfence.has_checked_reads(attempt->>'positions')) IS NOT TRUE
         OR (is_admitted AND NOT is_checked_again)
     THEN
         RETURN NULL;
@@ -57,12 +62,18 @@ BEGIN
         ELSE '1' END, true);
     shared := ringfence.shared_resources(attempt);
     PERFORM ringfence.lock_rows(resource, family) FROM unnest(shared) WHERE is_admitted OR NOT is_checked_again;
+    IF is_final AND ringfence.has_further_reads(attempt->>'positions', attempt->>'resource') THEN
+        PERFORM ringfence.lock_insertions(shared);
+    END IF;
     PERFORM set_config('lock_timeout', own_timeout, true);
     IF shared = '{}' THEN
         RETURN NULL;
     END IF;
 
     sent := ringfence.parse_positions(attempt->>'positions');
+    IF NOT sent.is_valid AND ringfence.has_checked_reads(attempt->>'positions') THEN
+        RETURN ringfence.invalid_positions();
+    END IF;
     -- A version shows that the caller has read, but not when. Only `settle` can tell whether a service with a summary gives positions.
     IF NOT sent.is_valid OR (sent.general = '{}' AND attempt #>> '{expected_versions,0}' IS NOT NULL
         AND (ringfence.checks_positions(attempt) OR (attempt->>'positions' IS NOT NULL AND (is_admitted OR NOT attempt @> '{"summary": true}'))))
@@ -80,19 +91,19 @@ BEGIN
     RETURN rejection;
 END $$;
 
--- Does the work of `check_shared` for the positions of one header. Another service may have the URL of a resource, so no guard can tell
--- that there is none.
+-- Does the work of `check_shared` for the positions of one header.
 CREATE FUNCTION ringfence.shared_conflict(attempt jsonb, header text, shared ringfence.written_resource[], basis text) RETURNS jsonb
 LANGUAGE plpgsql AS $$
 DECLARE
     result record := ringfence.find_conflicts(header, shared, attempt @> '{"disregards_independent": true}');
-    rejection jsonb;
+    problem text;
 BEGIN
     IF NOT result.has_position OR result.resources = '{}' THEN
         RETURN NULL;
     END IF;
-    rejection := ringfence.conflict_rejection('stale_version', result.resources,
-        replace(ringfence.describe_change(header, result.resources), '%s', '%s, which the lease has as `shared`,') || ' after ' || basis);
-    RETURN ringfence.explain_positions(rejection || jsonb_build_object('detail',
-        (rejection->>'detail') || '; if a resource has no such URL, repeat all reads in a new run'), attempt, header, shared);
+    problem := ringfence.describe_change(header, result.resources) || ' after ' || basis;
+    IF NOT result.resources && ringfence.checked_reads(attempt->>'positions') THEN
+        problem := replace(problem, '%s', '%s, which the lease has as `shared`,');
+    END IF;
+    RETURN ringfence.explain_positions(ringfence.conflict_rejection('stale_version', result.resources, problem, attempt), attempt, header, shared);
 END $$;

@@ -90,24 +90,30 @@ BEGIN
     INSERT INTO ringfence.excluded_tables VALUES (ringfence.name_of(relation)) ON CONFLICT DO NOTHING;
 END $$;
 
+-- Returns whether a table is excluded, or is a partition or a child of one that is.
+CREATE FUNCTION ringfence.is_excluded(relation oid) RETURNS boolean LANGUAGE sql STABLE AS $$
+    WITH RECURSIVE tree (member) AS (SELECT relation UNION SELECT inhparent FROM tree JOIN pg_inherits ON inhrelid = member)
+    SELECT EXISTS (SELECT FROM tree WHERE ringfence.name_of(member) IN (SELECT table_name FROM ringfence.excluded_tables))
+$$;
+
 -- Describes the permanent tables that this transaction may have altered, by their object IDs. If `shape` loses or changes a member, rows
--- or values have gone. `tree` has the table's name, and for a partition those of its ancestors.
+-- or values have gone. `tree` has the table's name, and those of the tables from which it inherits.
 --
 -- This reads the catalog only through queries, which have the caller's snapshot. A cast to `regclass` would see the latest state.
 CREATE FUNCTION ringfence.table_shapes() RETURNS jsonb LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
 BEGIN
     RETURN (
-        WITH RECURSIVE tree (id, member, depth) AS (
-            SELECT oid, oid, 0 FROM pg_class
+        WITH RECURSIVE tree (id, member, depth, is_part) AS (
+            SELECT oid, oid, 0, true FROM pg_class
             WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' AND relnamespace <> 'ringfence'::regnamespace
                 -- Renaming a schema locks none of its tables.
                 AND (ringfence.replaced_rows('pg_namespace'::regclass) > 0 OR oid = ANY (ARRAY(SELECT relation FROM pg_locks
                     WHERE locktype = 'relation' AND pid = pg_backend_pid() AND mode = 'AccessExclusiveLock')))
             UNION ALL
-            SELECT id, inhparent, depth + 1 FROM tree JOIN pg_inherits ON inhrelid = member JOIN pg_class ON oid = member WHERE relispartition),
+            SELECT id, inhparent, depth + 1, relispartition FROM tree JOIN pg_inherits ON inhrelid = member JOIN pg_class ON oid = member),
         named AS (
             SELECT id, array_agg(format('%I.%I', nspname, relname) ORDER BY depth) AS names,
-                bool_or(EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e')) AS is_of_extension
+                bool_or(is_part AND EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e')) AS is_of_extension
             FROM tree JOIN pg_class ON pg_class.oid = member JOIN pg_namespace ON pg_namespace.oid = relnamespace GROUP BY id)
         SELECT jsonb_object_agg(id, jsonb_build_object('tree', names,
             'is_protected', EXISTS (SELECT FROM pg_trigger WHERE tgrelid = id AND ringfence.is_row_trigger(tgname, tgtype)),
@@ -179,9 +185,9 @@ BEGIN
     FOR written IN SELECT * FROM ringfence.written_tables() WHERE relkind = 'r' AND relpersistence <> 't' ORDER BY oid LOOP
         CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype));
         CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0);
-        CONTINUE WHEN EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
-            WHERE ringfence.name_of(member) IN (SELECT table_name FROM ringfence.excluded_tables)
-                OR EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
+        CONTINUE WHEN ringfence.is_excluded(written.oid)
+            OR EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
+                WHERE EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
 
         name := ringfence.name_of(coalesce(pg_partition_root(written.oid), written.oid));
         IF NOT counts_rows THEN

@@ -52,7 +52,8 @@ CREATE TABLE ringfence.changes (
     actor text,
     run text,
     changed_at timestamptz DEFAULT clock_timestamp(),
-    -- Set for a sum: `[transaction ID, time, actor, run, later weight]` for the newest change of each item.
+    -- Set for a sum: `[transaction ID, time, actor, run, later weight]` for the newest change of each item, followed by the highest ID of
+    -- any change of it.
     newest jsonb,
     PRIMARY KEY (resource, transaction_id, ordinal)
 );

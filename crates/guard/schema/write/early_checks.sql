@@ -69,7 +69,7 @@ BEGIN
     END IF;
     IF ringfence.checks_positions(state->'attempt') THEN
         ignored := ringfence.lock_early(existing) IS NULL;
-        conflict := ringfence.check_written(state, written);
+        conflict := coalesce(ringfence.check_written(state, written), ringfence.check_same_body(state->'attempt', written));
     END IF;
     ignored := ringfence.reject_in_order(state, conflict,
         CASE WHEN ringfence.has_rules() THEN ringfence.check_rules(is_stopped => true) END) IS NULL;

@@ -93,6 +93,9 @@ BEGIN
         ringfence.set_state('admitted', coalesce(earlier->>'admitted', '')), ringfence.set_state('deferred', earlier->>'deferred');
     -- As after `enter_write`, this fails a commit that has not passed the checks.
     EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
+    -- A person's request would have no transaction during that wait, so the server's limits on transactions must not end this one.
+    PERFORM set_config(name, '0', true) FROM unnest('{idle_in_transaction_session_timeout, transaction_timeout}'::text[]) AS name
+    WHERE current_setting(name, true) <> '0';
 
     IF NOT earlier ? 'write' THEN
         attempt := ringfence.typed_attempt_of(handle);

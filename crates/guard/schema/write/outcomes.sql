@@ -39,7 +39,7 @@ BEGIN
     -- `|| ''` keeps the planner from searching `operations_unresolved`, which has an entry for every recent write.
     UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
         changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
-        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
+        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers ELSE ringfence.kept_headers(of_headers) END,
         body = CASE WHEN of_status IS NOT NULL THEN of_body END,
         without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
         ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN now_unix_ms END,
@@ -102,6 +102,9 @@ CREATE FUNCTION ringfence.insert_record(
 DECLARE
     now_unix_ms bigint := ringfence.now_after(attempt.now_unix_ms);
 BEGIN
+    IF of_status IS NULL THEN
+        of_headers := ringfence.kept_headers(of_headers);
+    END IF;
     INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
         headers, body, without_answer, ended_unix_ms, changed_to, changed_fields, account, reference)
     VALUES (attempt.cluster, attempt.tenant, attempt.principal, attempt.key, attempt.fingerprint, attempt.resource, attempt.action, attempt.run,

@@ -144,7 +144,9 @@ BEGIN
         THEN
             result.rejection := ringfence.lack_of_own_read(ringfence.document_of(attempt), ringfence.members_of(result), is_effect);
         END IF;
-        IF own.relations IS NOT NULL AND own.version IS NOT NULL AND attempt.action <> 'create' THEN
+        IF own.relations IS NOT NULL AND own.version IS NOT NULL AND attempt.action <> 'create'
+            AND (strpos(attempt.positions, ';body=') > 0) IS NOT TRUE
+        THEN
             result.plain := (own.families, own.relations, own.stamps, own.sum - period.version_base, own.version, period.epoch,
                 period.restored_unix_ms)::ringfence.plain_subject;
         END IF;
@@ -191,13 +193,14 @@ DECLARE
     sent record := ringfence.parse_positions(attempt->>'positions');
     -- The handler may change other resources again, as each save of an order does with the stock.
     is_outdated boolean := strpos(',' || translate(attempt->>'positions', E' \t', ''), ',' || subject || ';0=') > 0;
+    is_checked_read boolean := ringfence.has_checked_reads(attempt->>'positions') AND sent.direct ? subject;
+    own ringfence.written_resource[];
 BEGIN
     IF (CASE WHEN is_effect THEN attempt->'disregards_independent' = 'true' ELSE attempt->'compare' IS DISTINCT FROM 'true' END) THEN
         RAISE 'check_positions needs compare, and an external effect cannot disregard independent columns' USING ERRCODE = 'RF500';
     END IF;
     IF NOT sent.is_valid THEN
-        RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
-            '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'));
+        RETURN ringfence.invalid_positions();
     END IF;
     IF subject IS NULL AND attempt #>> '{expected_versions,0}' IS NOT NULL THEN
         RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
@@ -212,12 +215,15 @@ BEGIN
     END IF;
 
     -- An effect has no later check, so this one also covers a resource that was deleted, and every action.
-    IF (is_outdated OR CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) IS NOT TRUE THEN
+    IF (is_outdated OR is_checked_read
+        OR CASE WHEN is_effect THEN subject IS NOT NULL ELSE verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' END) IS NOT TRUE
+    THEN
         RETURN NULL;
     END IF;
     IF is_outdated THEN
         attempt := jsonb_set(attempt, '{positions}', to_jsonb(replace(attempt->>'positions', coalesce(sent.writer, ''), repeat('0', 32))));
     END IF;
-    RETURN ringfence.lack_of_read(attempt, ARRAY(SELECT (subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource
-        FROM jsonb_array_elements_text(verdict->'families') AS family));
+    own := ARRAY(SELECT (subject, family, verdict->>'version' IS NULL, false)::ringfence.written_resource
+        FROM jsonb_array_elements_text(verdict->'families') AS family);
+    RETURN coalesce(ringfence.lack_of_read(attempt, own), CASE WHEN is_effect THEN ringfence.check_same_body(attempt, own, is_before_handler => true) END);
 END $$;

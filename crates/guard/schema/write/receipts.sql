@@ -5,7 +5,8 @@
 --   change_count    The number of all of them, if `changes` is partial.
 --   change_scopes   Then also scopes that cover all of them.
 --   writer, transaction   Show the cluster which read positions conflict with the changes.
--- If the handler commits, each of its transactions adds its own entries. `changed` is a short form for the caller, if it has a writer ID.
+-- If the handler commits, each of its transactions adds its own entries. `changed` is a short form for the caller, if it has a writer ID,
+-- and `created_resources` lists the new resources for it.
 --
 -- `check_changes` deletes the triggers' notes, so it first keeps their essence as `noted` in `current_write()`: the `count` of resources
 -- besides the subject, the `rows` of the first ones, and the `ranges` of all.
@@ -165,14 +166,36 @@ BEGIN
         RETURN names::text;
     END IF;
 
+    RETURN ringfence.list_header((names || others) - ARRAY(SELECT jsonb_array_elements_text(ringfence.created_in(written))), is_partial);
+END $$;
+
+-- Returns `Ringfence-Created`, which lists the new resources in the same form, or null if there are none. A caller that has lost the
+-- response learns their IDs from it, even if the body is not stored.
+CREATE FUNCTION ringfence.created_header(state jsonb, written jsonb) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    names jsonb := ringfence.created_in(written) || coalesce(state->'nested_creations', '[]')
+        || coalesce((ringfence.earlier_commit() #>> '{result,created_resources}')::jsonb, '[]');
+    is_partial boolean := names ? '*' OR (coalesce(written ? 'change_count', false) AND ringfence.has_added_rows());
+BEGIN
+    IF names = '[]' AND NOT is_partial THEN
+        RETURN NULL;
+    END IF;
+    RETURN ringfence.list_header(names, is_partial);
+END $$;
+
+CREATE FUNCTION ringfence.created_in(written jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(jsonb_path_query_array(written, '$.changes[*] ? (@.kind == "created").resource'), '[]')
+$$;
+
+-- Returns a JSON array of as many of these names as fit into 1 KiB, each once.
+CREATE FUNCTION ringfence.list_header(names jsonb, is_partial boolean) RETURNS text LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
+BEGIN
     RETURN (
         SELECT coalesce(jsonb_agg(name ORDER BY place) FILTER (WHERE bytes <= 1016), '[]')
             || CASE WHEN is_partial OR max(bytes) > 1016 THEN '["*"]'::jsonb ELSE '[]' END
         FROM (
             SELECT name, min(place) AS place, sum(octet_length(name) + 4) OVER (ORDER BY min(place)) AS bytes
-            FROM jsonb_array_elements_text((names || others) - '*') WITH ORDINALITY AS listed (name, place)
-            WHERE NOT coalesce(written->'changes' @> jsonb_build_array(jsonb_build_object('resource', name, 'kind', 'created')), false)
-            GROUP BY name) AS sized)::text;
+            FROM jsonb_array_elements_text(names - '*') WITH ORDINALITY AS listed (name, place) GROUP BY name) AS sized)::text;
 END $$;
 
 -- Adds the changed resources to a receipt, and the ETag of a protected one, given the result of `settle`.

@@ -17,6 +17,7 @@ DECLARE
     verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource, 'covers', NULL));
     denial jsonb := ringfence.denial(attempt, of_resource);
     blocker ringfence.operations;
+    collection text;
     problem text;
 BEGIN
     IF denial IS NOT NULL THEN
@@ -25,7 +26,9 @@ BEGIN
         IF ringfence.postpone(attempt, coalesce(alike, ARRAY[of_resource]), 'out_of_scope') THEN
             RETURN NULL;
         END IF;
-        problem := 'which no scope of the grant covers; acquire a lease that includes it';
+        collection := ringfence.collection_of_insertion(of_resource);
+        problem := 'which no scope of the grant covers; acquire a lease that includes ' || coalesce(collection || ringfence.advice_on_insertions(), 'it');
+        verdict := verdict || jsonb_strip_nulls(jsonb_build_object('scopes', nullif(ARRAY[collection], '{NULL}')));
     ELSIF verdict->>'verdict' = 'refused' THEN
         problem := format('on which the grant does not allow %s; check its mode and actions',
             coalesce('the action `' || (verdict->>'action') || '`', 'this action'));
@@ -55,6 +58,16 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN verdict || jsonb_build_object('resource', of_resource, 'detail', format('the write changes %s, %s', of_resource, problem));
+END $$;
+
+-- Returns the collection of a resource that this transaction has inserted, or null for any other. A retry may insert it under another ID.
+CREATE FUNCTION ringfence.collection_of_insertion(of_resource text) RETURNS text LANGUAGE plpgsql STABLE SET jit = off AS $$
+DECLARE
+    items text[] := ringfence.own_items(of_resource);
+BEGIN
+    RETURN (SELECT min(ringfence.collection_of(of_resource, family))
+        FROM ringfence.protected_tables, concat((parse_ident(table_name))[2]) AS label
+        WHERE is_parent AND of_resource ~ pattern AND 'inserted ' || label = ANY (items) AND 'deleted ' || label <> ALL (items));
 END $$;
 
 -- Raises a rejection unless an attempt may change the `existing` resources, and create the others, which need no lease.

@@ -2,7 +2,7 @@
 
 -- Ends a successful write: checks its changes and compares the version again. Raises a rejection, or returns `protected` and the `version`
 -- for the ETag. `created` names the new resource if the version is not the subject's, and `unchanged` means that it has not advanced.
--- `receipts.sql` describes `written` and `changed`.
+-- `receipts.sql` describes `written`, `changed` and `created_resources`.
 CREATE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     RETURN coalesce(ringfence.settle_plain(attempt->>'key'), ringfence.settle_committed(attempt->>'key'), ringfence.settle_changes(attempt));
@@ -47,7 +47,7 @@ BEGIN
         -- At the commit, it would be too late for `check_tables` to see what they change.
         ignored := ringfence.run_deferred(only_triggers => true) IS NULL;
     END IF;
-    ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true)) IS NULL;
+    ignored := ringfence.reject(ringfence.check_shared(ringfence.current_write()->'attempt', is_admitted => true, is_final => true)) IS NULL;
     IF ringfence.has_notes() THEN
         ignored := ringfence.check_changes() IS NULL;
     END IF;
@@ -85,13 +85,15 @@ BEGIN
     IF ringfence.writer() IS NOT NULL THEN
         result := result || jsonb_build_object('changed', ringfence.changed_header(state, nullif(result->'written', 'null')));
     END IF;
+    result := result || jsonb_strip_nulls(jsonb_build_object('created_resources', ringfence.created_header(state, nullif(result->'written', 'null'))));
     ignored := ringfence.end_write() IS NULL;
 
     -- The caller gets only the response of the enclosing write.
-    IF state ? 'outer' AND result ? 'changed' THEN
+    IF state ? 'outer' THEN
         state := ringfence.current_write();
-        PERFORM ringfence.set_state('write', jsonb_set(state, '{nested_changes}',
-            coalesce(state->'nested_changes', '[]') || (result->>'changed')::jsonb)::text);
+        PERFORM ringfence.set_state('write', (state || jsonb_build_object(
+            'nested_changes', coalesce(state->'nested_changes', '[]') || coalesce(result->>'changed', '[]')::jsonb,
+            'nested_creations', coalesce(state->'nested_creations', '[]') || coalesce(result->>'created_resources', '[]')::jsonb))::text);
     END IF;
     RETURN result;
 END $$;
@@ -221,10 +223,13 @@ DECLARE
     version text := result->>'version';
     is_created boolean := result ? 'created';
 BEGIN
+    IF result ? 'created_resources' THEN
+        added := added || ARRAY[['ringfence-created', result->>'created_resources']];
+    END IF;
     IF is_created THEN
         IF made IS NOT NULL THEN
             -- A route with its own version column keeps its ETag, whatever else it creates.
-            result := '{"protected": false, "version": null}';
+            result := '{"protected": false, "version": null}' || jsonb_strip_nulls(jsonb_build_object('created_resources', result->'created_resources'));
         ELSIF headers @? 'strict $[*] ? (@[0] like_regex "^ringfence-resource$" flag "i")' THEN
             -- The guard has named the route's resource, but the version is that of the new one.
             headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^ringfence-resource$" flag "i"))');

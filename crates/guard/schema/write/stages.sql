@@ -41,7 +41,9 @@ BEGIN
         IF NOT EXISTS (SELECT FROM ringfence.fence_holders
             WHERE fence = (claims->>'fence')::bigint AND cluster = claims->>'iss' AND tenant = claims->>'tenant')
         THEN
-            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true));
+            -- A grant has the time of its signature in whole seconds.
+            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease', 'failover', true, 'retry_after_ms',
+                (SELECT greatest((failover_unix_ms + 5999) / 1000 * 1000 - ringfence.now_after(NULL), 0) FROM ringfence.history WHERE is_only_row)));
         END IF;
     END IF;
     RETURN NULL;
@@ -158,14 +160,19 @@ BEGIN
     RETURN coalesce(rejection, verdict || jsonb_build_object('approval', approval));
 END $$;
 
--- Does the work of `check_reads` for an attempt with options or shared scopes, and adds the checks that those need.
+-- Does the work of `check_reads` for an attempt with options, shared scopes or checked reads, and adds the checks that those need.
 CREATE FUNCTION ringfence.judge_reads(attempt ringfence.attempt, is_retry boolean) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
 DECLARE
     document jsonb := ringfence.document_of(attempt);
     has_summary boolean := document @> '{"summary": true}';
     needs_writer boolean := has_summary AND attempt.positions IS NULL AND NOT ringfence.checks_positions(document);
+    has_further_reads boolean := ringfence.has_further_reads(attempt.positions, attempt.resource);
     reads ringfence.read_check;
 BEGIN
+    IF has_further_reads THEN
+        PERFORM ringfence.queue_behind_readers(attempt.positions, attempt.resource);
+    END IF;
+
     -- A write with positions has a writer ID and compacts nothing. A sum could look like a change after the summary's position.
     IF needs_writer THEN
         document := document || '{"positions": ""}';
@@ -175,7 +182,7 @@ BEGIN
     IF needs_writer THEN
         reads.response_position := NULL;
     END IF;
-    IF has_summary OR document @> '{"grant": {"scopes": [{"m": "s"}]}}' THEN
+    IF has_summary OR has_further_reads OR document @> '{"grant": {"scopes": [{"m": "s"}]}}' THEN
         reads.plain := NULL;
     END IF;
 

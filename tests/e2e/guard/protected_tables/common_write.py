@@ -20,8 +20,8 @@ FINISH = "SELECT ringfence.finish_write(%s, 200, '[]', '', '{}')"
 
 
 def read(database: psycopg.Connection) -> str:
-    """Return the header that an SDK sends after a direct read."""
-    return f"{position(database)},{direct_read(database, 'item/1')},writer={uuid.uuid4().hex}"
+    """Return the header that an SDK sends after a direct read inside `retry_on_conflict`."""
+    return f"{position(database)},{direct_read(database, 'item/1')},reads=checked,writer={uuid.uuid4().hex}"
 
 
 def send(database: psycopg.Connection, positions: str, handle: Callable[[], object]) -> Json:

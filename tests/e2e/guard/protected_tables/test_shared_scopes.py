@@ -51,7 +51,7 @@ def test_change_conflicts_until_a_direct_read_or_a_new_run(agent, person, seen, 
         admit(agent, note_write(seen))
     assert (result["sqlstate"], result["resources"]) == ("RF412", ["product/1"])
     assert result["changes"][0]["edits"][0]["actor"] == "app_owner"
-    assert "`shared`" in result["detail"] and "no such URL, repeat all reads in a new run" in result["detail"]
+    assert "`shared`" in result["detail"] and "inside `retry_on_conflict`" in result["detail"]
 
     assert outcome(agent, note_write(seen, f"product/1={position(agent)}")) == OK
     assert outcome(agent, note_write(position(agent))) == OK
