@@ -12,7 +12,7 @@ const LAYERS = [
   ["lease"],
   ["keys"],
   ["job"],
-  ["once"],
+  ["once", "retry"],
   ["."],
   ["guard/common"],
   ["guard/database"],

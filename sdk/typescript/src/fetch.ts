@@ -4,7 +4,7 @@ import { rejectUnknown } from "./common/options.js";
 import { checkDuration, now, sleep } from "./common/time.js";
 import { observers } from "./job/observer.js";
 import { checkNotRefused } from "./job/refusals.js";
-import { checkStepRun, noteRequest, stepCalls } from "./job/step.js";
+import { checkStepRun, noteRequest, runningStep } from "./job/step.js";
 import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease.js";
@@ -22,11 +22,16 @@ import {
   READS,
   release,
 } from "./request/prepare.js";
-import { type Caller, readsOf, WriteReads } from "./request/reads.js";
+import { readsOf, type WritePositions, WriteReads } from "./request/reads.js";
 import { fetchEachHop } from "./request/redirects.js";
 import { type Adapter, send } from "./request/send.js";
+import { refuseOtherWrite } from "./request/tries.js";
 import type { Rereader, RunWriter } from "./request/writers.js";
+import type { Try } from "./retry/try.js";
 import type { Run } from "./run.js";
+
+/** The tries of `retryOnConflict`, by the `fetch` that each has given to its function. */
+const triesByFetch = new WeakMap<Fetch, Try>();
 
 /** The options of `guardFetch`. For a private CA, set `NODE_EXTRA_CA_CERTS`. */
 export interface FetchOptions {
@@ -49,7 +54,8 @@ export interface FetchOptions {
   /**
    * Makes the function one try of one task. Pass the IDs from `resourcesToRead` for all earlier tries, at first none.
    * Once the function has read such a resource at its own URL, its writes are checked against that read. They also
-   * conflict with the run's concurrent writes. Default: tasks can share the function.
+   * conflict with the run's concurrent writes. `Lease.retryOnConflict` needs no such list. Default: tasks can share the
+   * function.
    */
   rereads?: Iterable<string>;
 }
@@ -74,13 +80,15 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * change of policy, the lease is renewed at once and the write is resent.
  *
  * The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since the run first
- * read from that service. Read each resource from `resourcesToRead` at its own URL, and decide again. Those reads count
- * only for the retry that follows them in the same async function, and not for a PUT with the rejected body. To send that
- * body again, set `If-Match` to the new read's ETag. A write with its own `Ringfence-Read-Position`, `If-Match` or
- * `If-None-Match` gets no remembered position.
+ * read from that service. `Lease.retryOnConflict` resolves such conflicts, and its `fetch` can be the `source` here.
+ *
+ * Without that call, read each resource from `resourcesToRead` at its own URL, and decide again. Those reads count only
+ * for the retry that follows them in the same async function. A PUT or PATCH with the rejected body then passes, unless
+ * it changes a column that the other writer has changed. To overwrite that, set `If-Match` to the new read's ETag. A write
+ * with its own `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
  *
  * The run's own writes conflict too once several tasks may have a copy of a resource: after a write has followed two reads
- * of it, or has overlapped a read or a write. A loop that polls between its saves avoids that with `rereads`.
+ * of it, or has overlapped a read or a write. A loop that polls between its saves avoids that with `retryOnConflict`.
  *
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
@@ -97,7 +105,7 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * through a temporary file. Node's `fetch` still keeps a copy in memory unless you pass `redirect: "error"`.
  */
 export function guardFetch(
-  source: Lease | Attempt,
+  source: Lease | Attempt | Fetch,
   {
     fetch = globalThis.fetch,
     name,
@@ -110,13 +118,16 @@ export function guardFetch(
 ): Fetch {
   rejectUnknown(rest);
   checkDuration("waitMs", waitMs);
-  const lease = source instanceof Attempt ? source.lease : source;
+  const [holder, current] = holderOf(source);
+  if (current && rereads !== undefined)
+    throw new TypeError("`retryOnConflict` counts every read of its function; remove `rereads`");
+  const lease = holder instanceof Attempt ? holder.lease : holder;
   // A plain object can stand in for a lease or a run.
   const keys = lease.run?.keys ?? new WriteKeys();
-  const worker = source instanceof Lease ? source.worker : undefined;
+  const worker = holder instanceof Lease ? holder.worker : undefined;
   const reads = readsOf(lease.run ?? lease);
   const rereader = rereads === undefined ? undefined : rereaderOf(reads.writers, rereads);
-  const adapterOf = (positions?: WriteReads): Adapter => ({
+  const adapterOf = (positions?: WritePositions): Adapter => ({
     isGateway: false,
     approvalWaitMs: requestApproval ? waitMs : undefined,
     fetch,
@@ -125,9 +136,15 @@ export function guardFetch(
     async send(request) {
       // A job records the write first, so the grant may have been renewed meanwhile.
       if (worker) request.init.headers.set("Ringfence-Grant", lease.grant);
-      const attempt = source instanceof Attempt ? source : worker?.runOnceAttempt;
+      const attempt = holder instanceof Attempt ? holder : worker?.runOnceAttempt;
       positions?.prepare(request);
-      return send(fetch, request, attempt?.rejections, positions, lease instanceof Lease ? lease : undefined);
+      const exchange = () =>
+        send(fetch, request, attempt?.rejections, positions, lease instanceof Lease ? lease : undefined);
+      if (!current) return exchange();
+      return current.exchange(request, () => {
+        request.init.headers.set("Ringfence-Grant", lease.grant);
+        return exchange();
+      });
     },
   });
 
@@ -136,31 +153,38 @@ export function guardFetch(
     const job = lease.run?.worker;
     if (job?.moves.isDeclared) job.checkAddress(isRequest(input) ? input.url : String(input));
 
-    const [method, caller] = [methodOf(input, init), { rereader, ...stepOf(lease) }];
+    const [method, caller] = [methodOf(input, init), { rereader, step: runningStep(lease.run)?.reads }];
     if (read || READS.includes(method)) {
       const headers = readHeaders(init?.headers ?? (isRequest(input) ? input.headers : {}), read);
       const [first, began] = [isRequest(input) ? input.url : String(input), reads.copies.tick()];
-      const reader = reads.beginRead(caller);
+      const reader = current ? caller : reads.beginRead(caller);
       return fetchEachHop(fetch, input, { ...init, headers }, (url, response, isLast) => {
         observers.getStore()?.onResponse(method, isLast ? first : url, response, false);
-        reads.noteRead(url, response, reader, began);
+        if (current) current.noteRead(url, response, began);
+        else reads.noteRead(url, response, reader, began);
       });
     }
     init = withHeaders(init);
     const mayWrite = isWrite(input, init);
     if (mayWrite) checkStepRun(lease.run);
+    if (mayWrite && !current) refuseOtherWrite(lease.run);
     const attempt = worker?.runOnceAttempt;
     const isRecorded = worker && !attempt && mayWrite;
     // A tool call has the positions of its conversation.
-    const positions = observers.getStore() ? undefined : new WriteReads(reads, caller);
+    const positions = observers.getStore()
+      ? undefined
+      : (current?.newWrite() ?? new WriteReads(reads, caller));
     const adapter = adapterOf(positions);
 
-    const sending = releasing(afterFreeze(lease, prepare(input, init)), async (preparing) => {
+    const write = async (preparing: Promise<Prepared>) => {
       if (isRecorded) return worker.write(adapter, preparing);
       const request = await preparing;
-      for (const header of Object.entries(headersOf(attempt ?? source))) request.init.headers.set(...header);
+      for (const header of Object.entries(headersOf(attempt ?? holder))) request.init.headers.set(...header);
       return withKey(keys, adapter, request, () => adapter.send(request));
-    });
+    };
+    const sending = releasing(afterFreeze(lease, prepare(input, init)), (preparing) =>
+      current && mayWrite ? current.write(false, preparing, write) : write(preparing),
+    );
     positions?.end(await sending.catch((error: unknown) => positions.noteFailure(error)));
     return sending;
   };
@@ -171,9 +195,9 @@ export function guardFetch(
  *
  * It chooses keys as `guardFetch` does. Given a lease, it uses that lease's run, and throws `LeaseLost` after a loss.
  * In a job, a write outside the write set throws `Forbidden`. A POST that its route declares as a read
- * needs no step.
+ * needs no step. Inside `Lease.retryOnConflict`, pass that call's `fetch` as the `source`.
  */
-export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}): Fetch {
+export function gatewayFetch(source: Run | Lease | Fetch, options: GatewayOptions = {}): Fetch {
   const {
     url: base = process.env.RINGFENCE_GATEWAY_URL,
     waitMs = 0,
@@ -189,7 +213,8 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
       "the gateway's URL is missing or invalid; pass `url` or set RINGFENCE_GATEWAY_URL",
     );
   const gateway = new URL(base).origin;
-  const [run, lease] = source instanceof Lease ? [source.run, source] : [source];
+  const [holder, current] = holderOf(source);
+  const [run, lease] = holder instanceof Lease ? [holder.run, holder] : [holder];
   const { keys = new WriteKeys(), worker } = run;
   const adapter: Adapter = {
     isGateway: true,
@@ -199,7 +224,11 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
     async send(request) {
       lease?.checkHeld();
       request.init.headers.set("Authorization", `Bearer ${run.token}`);
-      let response = await sendUntil(now() + waitMs, fetch, request);
+      if (current) request.init.headers.set("Ringfence-Call", current.callHeader);
+      const sendOnce = () => sendUntil(now() + waitMs, fetch, request);
+      const exchange = () => current?.exchange(request, sendOnce) ?? sendOnce();
+
+      let response = await exchange();
       while (
         worker &&
         (await mayBeFrozen(response)) &&
@@ -207,7 +236,7 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
       ) {
         await response.body?.cancel();
         worker.lease.checkHeld();
-        response = await sendUntil(now() + waitMs, fetch, request);
+        response = await exchange();
       }
       observers.getStore()?.onResponse(request.init.method, request.url, response, true);
       return response;
@@ -222,10 +251,10 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
     init = withHeaders(init);
     const mayWrite = isWrite(input, init);
     if (mayWrite) checkStepRun(run);
+    if (mayWrite && !current) refuseOtherWrite(run);
     const isRecorded = worker && mayWrite;
 
-    const prepared = prepare(isRequest(input) ? input : url, init);
-    return releasing(isRecorded ? afterFreeze(worker.lease, prepared) : prepared, async (preparing) => {
+    const write = async (preparing: Promise<Prepared>) => {
       if (isRecorded && isMcp(input, init)) return worker.sendMcp(adapter, preparing);
       if (isRecorded) return worker.write(adapter, preparing);
       const request = await preparing;
@@ -238,8 +267,30 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
         return exchange();
       }
       return withKey(keys, adapter, request, exchange);
-    });
+    };
+    const prepared = prepare(isRequest(input) ? input : url, init);
+    return releasing(isRecorded ? afterFreeze(worker.lease, prepared) : prepared, (preparing) =>
+      current && mayWrite ? current.write(true, preparing, write) : write(preparing),
+    );
   };
+}
+
+/** Returns the `fetch` for the function of `retryOnConflict`. @internal */
+export function fetchOfTry(current: Try): Fetch {
+  const fetch: Fetch = (input, init) => guarded(input, init);
+  triesByFetch.set(fetch, current);
+  const guarded = guardFetch(fetch);
+  return fetch;
+}
+
+function holderOf<Holder extends object>(source: Holder | Fetch): [Holder | Lease, Try?] {
+  if (typeof source !== "function") return [source];
+  const current = triesByFetch.get(source as Fetch);
+  if (current) return [current.lease, current];
+  throw new TypeError(
+    "the source must be a lease, or the `fetch` that `retryOnConflict` has given to its function; pass any other as " +
+      "the option `fetch`",
+  );
 }
 
 function rereaderOf(writers: RunWriter, rereads: Iterable<string>): Rereader {
@@ -252,12 +303,6 @@ function rereaderOf(writers: RunWriter, rereads: Iterable<string>): Rereader {
   const reader = writers.newRereader();
   reader.expect(ids);
   return reader;
-}
-
-function stepOf({ run }: Lease): Caller {
-  const call = stepCalls.getStore();
-  if (!call || call.hasEnded || call.recorder.lease.run !== run) return {};
-  return { step: call.reads };
 }
 
 /** A guard gives a read position to any request with a `Ringfence-` header. */

@@ -2,6 +2,7 @@ import { ConfigurationError, Frozen, isError, StepError, warn } from "./common/e
 import { rejectUnknown } from "./common/options.js";
 import { now, sleep } from "./common/time.js";
 import type { LeaseInfo, PreviousHolder } from "./common/types.js";
+import { fetchOfTry } from "./fetch.js";
 import type { History } from "./job/history.js";
 import { unrecordedWrite } from "./job/refusals.js";
 import type { Worker } from "./job/worker.js";
@@ -9,6 +10,8 @@ import type { Holder } from "./lease/holder.js";
 import type { LeaseState } from "./lease/state.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import { noteWrite } from "./request/invocation.js";
+import { refuseOtherWrite } from "./request/tries.js";
+import { retryOnConflict } from "./retry/loop.js";
 import type { Run, Work } from "./run.js";
 import { readGatewayUrl } from "./transport/directory.js";
 import { FREEZE_POLL_MS, freezeOf } from "./transport/freeze.js";
@@ -147,8 +150,7 @@ export class Lease {
 
   /** Like `check`, for the client's own requests, which a freeze only delays. @internal */
   checkHeld(): void {
-    const { reason } = this;
-    if (reason) throw this.#state.lossError(reason);
+    if (this.reason) throw this.lossError();
   }
 
   /**
@@ -159,9 +161,42 @@ export class Lease {
    */
   headers(key?: string): Record<string, string> {
     if (this.worker) throw this.worker.refuse(unrecordedWrite());
-    if (key !== undefined) this.#run.keys.noteWrite(this.id);
+    if (key !== undefined) {
+      refuseOtherWrite(this.#run);
+      this.#run.keys.noteWrite(this.id);
+    }
     noteWrite();
     return { "Ringfence-Grant": this.grant, ...(key !== undefined && { "Idempotency-Key": quoteKey(key) }) };
+  }
+
+  /**
+   * Calls `work`, which reads and then makes at most one write, and returns its result. The write passes if no other
+   * writer has changed its rows since that call first read. Otherwise, and after `503 busy`, `work` is called again.
+   *
+   * `work` must decide from its own reads, and send every request with the `fetch` that it is given. Any read counts,
+   * even a list, and a resource that it reads directly must stay unchanged too. Parallel calls conflict with each other.
+   *
+   * That `fetch` is a `guardFetch` without options. For others, pass it in place of the lease, as in
+   * `guardFetch(fetch, { read: true })` for a search by POST, or `gatewayFetch(fetch)`.
+   *
+   * A write whose response is lost is resent with its key, and its `fetch` throws `OutcomeUnknown` if eight resends do
+   * not show the outcome. It throws `AlreadyWritten` if the write has succeeded, but its response was not stored.
+   *
+   * Throws `WriteRejected` after 32 tries, even if `work` ignores the status. It does so at the first 412 if `work` has
+   * not read from that database, or if the write may be built on a draft (see `StepOptions.usesDrafts`).
+   *
+   * In a job, call it inside a step. It cannot be nested, contain a step or a run-once call, or run inside a run-once
+   * function or an agent's writing tool. That, or a second write, throws `StepError` in a step and otherwise `InvalidRequest`.
+   *
+   * @example
+   * await lease.retryOnConflict(async (fetch) => {
+   *   const { cents } = await (await fetch(url)).json();
+   *   const response = await fetch(url, { method: "PUT", headers, body: JSON.stringify({ cents: cents - 100 }) });
+   *   if (!response.ok) throw new Error(await response.text());
+   * });
+   */
+  retryOnConflict<Result>(work: Work<typeof fetch, Result>): Promise<Result> {
+    return retryOnConflict(this, (current) => work(fetchOfTry(current)));
   }
 
   /** Reports progress with the next renewal. With `stallMs`, call it well within that time. */
@@ -182,14 +217,26 @@ export class Lease {
     await this.#release();
   }
 
-  /** Releases the lease, and throws `LeaseLost` if it was lost first. */
+  /**
+   * Releases the lease. Throws `LeaseLost` if it was lost first, unless a call such as `check` has already thrown that.
+   *
+   * If the block throws any other error too, even that of an aborted request, JavaScript wraps both in a `SuppressedError`.
+   * The callback form of `Run.lease` never does.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
+    // A second error would replace the block's `LeaseLost` with a `SuppressedError`.
+    await (this.#state.hasThrownLoss ? this.release() : this.releaseHeld());
+  }
+
+  /** Releases the lease, and throws `LeaseLost` if it was lost first. @internal */
+  async releaseHeld(): Promise<void> {
     const reason = await this.#release();
     if (reason !== "released") throw this.#state.lossError(reason);
   }
 
-  /** @internal */
+  /** Returns an error for the caller to throw. @internal */
   lossError(): Error {
+    this.#state.hasThrownLoss = true;
     return this.#state.lossError(this.reason ?? "ended");
   }
 
@@ -233,6 +280,11 @@ export interface StepOptions {
   undoes?: string;
   /** Whether the step is safe to run again, which it then does after a later step's write was rejected as stale. Default: false. */
   rerunnable?: boolean;
+  /**
+   * Whether a write of `retryOnConflict` in this step may be built on a draft: the result of an earlier step without a
+   * write. The draft's reads then count too, and a 412 is not retried. Default: true.
+   */
+  usesDrafts?: boolean;
 }
 
 /** The lease of a worker that has taken a job. */
@@ -295,7 +347,7 @@ export class TakenLease extends Lease {
     name: string,
     input: Input,
     work: Work<Input, unknown>,
-    { undoes, rerunnable, ...rest }: StepOptions = {},
+    { undoes, rerunnable, usesDrafts, ...rest }: StepOptions = {},
   ): Promise<unknown> {
     rejectUnknown(rest);
     if (typeof name !== "string" || typeof work !== "function")
@@ -303,7 +355,7 @@ export class TakenLease extends Lease {
         "invalid_field",
         'a step needs a name, an input and a function, as in `lease.step("notify-ann", "ann", notify)`',
       );
-    return this.worker.step(name, input, work, { undoes, rerunnable });
+    return this.worker.step(name, input, work, { undoes, rerunnable, usesDrafts });
   }
 
   /**

@@ -87,7 +87,7 @@ export class Run extends Api {
       if (!work) return lease;
 
       const result = await lease.during(() => work(lease));
-      await lease[Symbol.asyncDispose]();
+      await lease.releaseHeld();
       return result;
     } catch (error) {
       await lease.release();

@@ -19,4 +19,5 @@ import "./client/steps.js";
 import "./client/positions.js";
 import "./client/remembered-reads.js";
 import "./client/parallel-tasks.js";
+import "./client/conflicts.js";
 import "./client/failover.js";

@@ -87,22 +87,55 @@ export class StepError extends ApiError {}
 /** A restore of a service's database has lost a write of the job. Check the data, then assign the job with `redo`. */
 export class WriteLost extends ApiError {}
 
-/** An earlier request of this step took effect, and this one did not. Catch it inside the step, and return a result. */
+/** The URL of a write that has taken effect, and those headers of its response that are still available. */
+interface Written {
+  url: string;
+  headers: Headers;
+}
+
+/**
+ * An earlier request of this step or of this `retryOnConflict` took effect, and this one did not. Catch it inside the
+ * step, and return a result.
+ */
 export class AlreadyWritten extends RingfenceError {
   /** The response to the earlier request, if the target still has it. */
   readonly response?: Response;
+  /** The resources that the earlier request has created in protected tables, such as `["note/7"]`, even without its response. */
+  readonly created: readonly string[];
+  readonly #written?: Written;
 
-  constructor(step: string, response?: Response, details?: { key?: string }) {
+  constructor(step: string, response?: Response, details?: { key?: string });
+  /** @internal */
+  constructor(step: string, response: Response | undefined, details: { key?: string; written: Written });
+  constructor(step: string, response?: Response, { key, written }: { key?: string; written?: Written } = {}) {
     const remedy = response
       ? "continue with its `response`"
       : "continue without its response (a route without a guard stores none. A guard with `agent` returns it only if " +
-        "the lookup authenticates as the same account, and a lookup skips the route's own middleware)";
+        "the lookup authenticates as the same account, and a lookup skips the route's own middleware). The error's " +
+        "`created` lists any resources that it has created";
     super(
       "already_written",
       `an earlier request of the step "${step}" has taken effect; catch this error inside the step, and ${remedy}`,
-      details,
+      { key },
     );
     this.response = response;
+    this.created = createdIn(written?.headers ?? response?.headers);
+    this.#written = written;
+  }
+
+  /** Missing for a write that is not an HTTP request. @internal */
+  get written(): Written | undefined {
+    return this.#written && URL.canParse(this.#written.url) ? this.#written : undefined;
+  }
+}
+
+function createdIn(headers: Headers | undefined): string[] {
+  try {
+    const names: unknown = JSON.parse(headers?.get("Ringfence-Created") ?? "[]");
+    // A final `*` marks a list that lacks some.
+    return Array.isArray(names) ? names.map(String).filter((name) => name !== "*") : [];
+  } catch {
+    return [];
   }
 }
 
@@ -110,6 +143,8 @@ export class AlreadyWritten extends RingfenceError {
  * A step's function returned although its write had no effect. The step is not finished, and can be called again. Once a
  * later step has written, a retry of the job throws this again and sends nothing, unless the write was stale, was
  * throttled or needed approval.
+ *
+ * `retryOnConflict` also throws it, for a conflict that its tries cannot resolve.
  */
 export class WriteRejected extends RingfenceError {
   /** The HTTP status, if there was a response. */

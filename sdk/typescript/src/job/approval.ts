@@ -21,6 +21,7 @@ import type { Operation } from "../common/types.js";
 import type { TakenLease } from "../lease.js";
 import { isRunOver } from "../lease/keeper.js";
 import { problemOf } from "../request/evidence.js";
+import { withoutRequestItems } from "../request/position-header.js";
 import type { Prepared } from "../request/prepare.js";
 import { isFreeze, waitUntilLifted } from "../transport/freeze.js";
 import { findByKey } from "../transport/operations.js";
@@ -70,7 +71,7 @@ export async function claimFor({ init }: Prepared, response: Response): Promise<
     expected_version: version,
     further_actions,
     covers,
-    read_positions,
+    read_positions: read_positions && withoutRequestItems(read_positions),
     summary,
   };
 }

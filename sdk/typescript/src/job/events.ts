@@ -107,7 +107,8 @@ export function warnIfUnguarded({ url }: Prepared, response: Response): void {
 export function staleCondition({ init }: Prepared, { status, headers }: Response): string | undefined {
   if (status !== 412 && headers.get("Ringfence-Error") !== "stale_version") return undefined;
   const version = init.headers.get("If-Match") ?? init.headers.get("Ringfence-If-Version") ?? "";
-  const condition = version + (init.headers.get(READ_POSITION) ?? "");
+  // The cluster looks for a condition that recurs, and each try of `retryOnConflict` has a new writer ID.
+  const condition = version + (init.headers.get(READ_POSITION) ?? "").replace(/,writer=\w+$/, "");
   return Buffer.byteLength(condition) <= MAX_CONDITION_BYTES
     ? condition
     : createHash("sha256").update(condition).digest("hex");

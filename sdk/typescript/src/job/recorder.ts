@@ -19,7 +19,7 @@ import type { Begin, Finding, HistoryEvent, HistoryUpdate } from "./events.js";
 import { KnownEntries } from "./known.js";
 import { type Access, type LookupResult, originOf } from "./lookup.js";
 import { declarationFor, mayBeWritten, type Moves } from "./moves.js";
-import { storedResponses } from "./responses.js";
+import { storedWrites } from "./responses.js";
 import { type LookupOptions, Routing } from "./routing.js";
 
 /** Time that a gateway gets to report a write that is in flight. */
@@ -197,10 +197,16 @@ export class Recorder {
     }
   }
 
-  async alreadyWritten(entry: HistoryEntry): Promise<Error> {
+  /** `rejection` is the response to a later copy, which can have the headers of a success that was not stored. */
+  async alreadyWritten(entry: HistoryEntry, rejection?: Response): Promise<Error> {
     if (entry.outcome === "failed") return this.unknown(entry);
-    const { name, key, number } = entry;
-    return new AlreadyWritten(name ?? key, (await storedResponses(this, [entry])).get(number), { key });
+    const { name, key, number, target } = entry;
+    const { response, headers: stored = [] } = (await storedWrites(this, [entry])).get(number) ?? {};
+    const headers = new Headers(rejection?.headers);
+    for (const header of stored) headers.set(...header);
+
+    const url = target?.split(" ")[1] ?? "";
+    return new AlreadyWritten(name ?? key, response, { key, written: { url, headers } });
   }
 
   /** Returns the error for a write that may have taken effect, with what helps most first. */

@@ -12,29 +12,46 @@ interface Stored {
   base64?: string;
 }
 
+/** A guard keeps its own headers even of a response that it does not store. */
+interface StoredWrite {
+  response?: Response;
+  headers?: Iterable<[string, string]>;
+}
+
 /** Returns the responses that are still available for writes that are done, by entry number. */
 export async function storedResponses(
-  { lease, routing }: Recorder,
+  recorder: Recorder,
   entries: HistoryEntry[],
 ): Promise<Map<number, Response | undefined>> {
-  const responses = new Map<number, Response | undefined>();
+  const writes = await storedWrites(recorder, entries);
+  return new Map([...writes].flatMap(([number, { response }]) => (response ? [[number, response]] : [])));
+}
+
+export async function storedWrites(
+  { lease, routing }: Recorder,
+  entries: HistoryEntry[],
+): Promise<Map<number, StoredWrite>> {
+  const writes = new Map<number, StoredWrite>();
   for (const batch of routing.batches(entries)) {
     const found = await routing.find(batch, true);
     for (const { number, key } of batch) {
       const { status, headers, body } = found?.records.get(key) ?? {};
-      if (status && body != null)
-        responses.set(number, build(status, headers ?? [], Buffer.from(body, "base64")));
+      const response =
+        status && body != null ? build(status, headers ?? [], Buffer.from(body, "base64")) : undefined;
+      writes.set(number, { response, headers: headers ?? [] });
     }
   }
 
   for (const { number, operation } of entries) {
     try {
-      if (operation) responses.set(number, responseOf(await lease.run.getOperation(operation)));
+      if (!operation) continue;
+      const response = responseOf(await lease.run.getOperation(operation));
+      writes.set(number, { response, headers: response?.headers });
     } catch (error) {
       if (![NotFound, Gone, Forbidden].some((type) => error instanceof type)) throw error;
     }
   }
-  return responses;
+  return writes;
 }
 
 /** Returns a copy whose body stays readable, whatever the caller does with the original. */

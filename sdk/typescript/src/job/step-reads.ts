@@ -38,6 +38,8 @@ export class JobReads {
   readonly #readers = new Map<string, Reader>();
   /** The numbers of the steps that have ended with a 412. */
   readonly #stale = new Map<string, number>();
+  /** The stored positions of the steps that have returned a value without a write. */
+  readonly #drafts = new Map<string, Saved | undefined>();
   #isLoaded = false;
   #hasFixedDraft = false;
 
@@ -58,7 +60,7 @@ export class JobReads {
     this.#isLoaded = true;
   }
 
-  start({ step, rerunnable }: Begin, entry?: HistoryEntry): StepReads {
+  start({ step, rerunnable }: Begin, entry?: HistoryEntry, usesDrafts = true): StepReads {
     // A retry of the job has not seen the 412. Without this, an earlier step's replay would make it recur.
     const rejected = [...this.#stale].filter(
       ([name, number]) => name === step || (rerunnable && entry && entry.number < number),
@@ -72,6 +74,8 @@ export class JobReads {
       copies: new StepCopies(),
       readUrls: [],
       changes: [],
+      drafts: [...this.#drafts].flatMap(([name, saved]) => (name === step ? [] : [saved])),
+      usesDrafts,
     };
   }
 
@@ -116,11 +120,16 @@ export class JobReads {
     for (const event of copies) this.#run.copies.replay(event);
   }
 
-  noteResult({ rerunnable }: Begin, { text, entry, isReplay, readPositions }: StepResult): void {
+  noteResult(
+    { step: name, rerunnable, tool }: Begin,
+    { text, entry, isReplay, readPositions }: StepResult,
+  ): void {
     if (isReplay) this.#replayRequests(entry, parseStored(readPositions));
+    this.#drafts.delete(name);
     if (EMPTY_RESULTS.includes(text)) return;
     const { reads, steps = [] } = parseStored(readPositions);
     const isDraft = entry.outcome === "not_done" || entry.outcome === "lost";
+    if (isDraft && !tool) this.#drafts.set(name, reads);
     this.#hasFixedDraft ||= isDraft && !rerunnable && (!reads || Object.keys(reads).length > 0);
 
     if (!isReplay) return;

@@ -5,7 +5,7 @@ import type { HistoryEntry, Operation } from "../common/types.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import { hasMark, UNGUARDED } from "../request/route.js";
-import type { Adapter } from "../request/send.js";
+import { type Adapter, LOST_STATUSES } from "../request/send.js";
 import { findByKey } from "../transport/operations.js";
 import { addAdvice } from "./advice.js";
 import {
@@ -34,8 +34,6 @@ import { checkNotRefused } from "./refusals.js";
 const MAX_APPROVAL_ROUNDS = 8;
 const MAX_RESENDS = 3;
 const RESEND_PAUSE_MS = 250;
-/** A proxy gives these in place of a response that it has lost. */
-const LOST_STATUSES = [502, 503, 504];
 const OWN_HANDLING = "To get the guard's 409 instead, pass `requestApproval: false` to `guardFetch`";
 
 /** Sends a step's requests under the key of its entry, and moves to a new entry if that key is spent. */
@@ -185,7 +183,7 @@ export class StepWrite {
 
     if (isSuccess(response)) return response;
     if (evidence === "done" || this.entry!.outcome === "done")
-      throw await this.recorder.alreadyWritten(this.entry!);
+      throw await this.recorder.alreadyWritten(this.entry!, response);
     return evidence === "spent" && mayResend ? this.#sendToGuard(adapter, request, false) : response;
   }
 
@@ -220,7 +218,7 @@ export class StepWrite {
     if (!isConflict && !isDone) return checkNotRefused(request, response);
 
     const entry = await this.#holderOfKey();
-    if (isDone || entry.outcome === "done") throw await this.recorder.alreadyWritten(entry);
+    if (isDone || entry.outcome === "done") throw await this.recorder.alreadyWritten(entry, response);
     if (entry.outcome !== "not_done") throw this.recorder.unknown(entry);
     if (!mayResend) return response;
     this.finding = findingOf(entry, "spent");

@@ -27,6 +27,12 @@ import { StepWrite } from "./step-write.js";
 
 export const stepCalls = new AsyncLocalStorage<StepCall | undefined>();
 
+/** Returns the step of this run that the caller is inside. */
+export function runningStep(run: Run | undefined): StepCall | undefined {
+  const call = stepCalls.getStore();
+  return call && !call.hasEnded && call.recorder.lease.run === run ? call : undefined;
+}
+
 /** Throws inside a step of another run, whose history would miss the write. */
 export function checkStepRun(run: Run | undefined): void {
   const call = stepCalls.getStore();
@@ -62,6 +68,8 @@ export interface StepRules {
   noEffect?: (error: unknown) => boolean;
   /** Returns whether the function must have read or written through this package. */
   needsRequest?: () => boolean;
+  /** False if the step has declared that its write is not built on a draft. */
+  usesDrafts?: boolean;
 }
 
 export interface StepResult {
@@ -152,6 +160,12 @@ export class StepCall {
       await this.#fail(error, !hasReturned && noEffect?.(error));
       throw error;
     }
+  }
+
+  /** Lets the step finish without a write, if `retryOnConflict` decides on none after a conflict. */
+  dropRejection(request: Prepared): void {
+    this.#failures = this.#failures.filter((each) => each.request !== request);
+    this.#staleCondition = undefined;
   }
 
   /** Returns whether a lookup finds a write whose response was lost. From then on, only a copy of it is sent. */

@@ -84,7 +84,7 @@ export class Steps {
   ): Promise<StepResult> {
     const { step, tool } = begin;
     debugJob(this.recorder.lease, "the step %j runs", step);
-    const reads = tool || observers.getStore() ? undefined : this.#reads.start(begin, entry);
+    const reads = tool || observers.getStore() ? undefined : this.#reads.start(begin, entry, rules.usesDrafts);
     const call = new StepCall(this.recorder, step, entry, reads);
     const positionsOf = (result: string) => this.#reads.stored(result, reads);
     this.#returned.delete(step);

@@ -7,6 +7,7 @@ import type { Attempt } from "../once/attempt.js";
 import { enclosingAttempts } from "../request/invocation.js";
 import { labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
+import { refuseInTry } from "../request/tries.js";
 import { warnAboutSteps } from "./advice.js";
 import { type Begin, targetOf } from "./events.js";
 import { type History, historyOf } from "./history.js";
@@ -150,7 +151,7 @@ export class Worker {
     name: string,
     input: Input,
     work: (input: Input) => unknown,
-    { undoes, rerunnable }: StepOptions,
+    { undoes, rerunnable, usesDrafts }: StepOptions,
   ): Promise<unknown> {
     const digest = digestInput(name, input);
     const { moves } = this;
@@ -172,12 +173,13 @@ export class Worker {
     if (this.#call?.runInner) return parseResult(await this.#call.runInner(begin, checkedWork, rules));
     // Only the cluster sees the requests of a client that has the job's credential.
     const needsRequest = () => !rerunnable && !this.#isAdopting;
-    const result = await this.callStep(begin, checkedWork, { ...rules, needsRequest });
+    const result = await this.callStep(begin, checkedWork, { ...rules, needsRequest, usesDrafts });
     return result && parseResult(result.text);
   }
 
   /** Returns `undefined` if there is nothing to undo. */
   async callStep(begin: Begin, work: () => unknown, rules: StepRules): Promise<StepResult | undefined> {
+    refuseInTry(`the step "${begin.step}"`);
     if (this.#call ?? this.runOnceAttempt)
       throw new StepError(
         "invalid_transition",

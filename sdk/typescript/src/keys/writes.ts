@@ -62,6 +62,7 @@ export class WriteKeys {
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);
 
     if (key) request.init.headers.set("Idempotency-Key", key);
+    request.hasLostCopy = earlier?.mayHaveEffect;
     let isOpen = true;
     let evidence: Evidence = "unknown";
     try {
@@ -87,6 +88,11 @@ export class WriteKeys {
     const passed = [...this.#open].filter((open) => !lease || !open.lease || open.lease === lease);
     for (const open of passed) open.laterWrites++;
     return () => passed.forEach((open) => open.laterWrites--);
+  }
+
+  /** Keeps an equal write from taking over this key. */
+  close(key: string | undefined): void {
+    this.#take((open) => open.key === key);
   }
 
   /** Notes that the run has acquired a lease, before which another holder may have written. */

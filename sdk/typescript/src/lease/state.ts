@@ -29,6 +29,8 @@ export class LeaseState {
   /** The number of callbacks that are running under the lease. */
   callbacks = 0;
   progress?: number;
+  /** Whether the program has got `LeaseLost` from a call. */
+  hasThrownLoss = false;
   readonly #limits: Limits;
   #reason?: string;
   // Created on demand: aborting and capturing a stack would dominate the cost of a short lease.
@@ -60,6 +62,16 @@ export class LeaseState {
     const reason = this.reason();
     if (!this.#controller) {
       this.#controller = new AbortController();
+      const { signal } = this.#controller;
+      const throwIfAborted = () => {
+        this.hasThrownLoss ||= signal.aborted;
+        AbortSignal.prototype.throwIfAborted.call(signal);
+      };
+      Object.defineProperty(signal, "throwIfAborted", {
+        value: throwIfAborted,
+        configurable: true,
+        writable: true,
+      });
       if (reason) this.#controller.abort(this.lossError(reason));
     }
     return this.#controller.signal;

@@ -5,6 +5,7 @@ import { checkStepRun, type OnceHooks } from "../job/step.js";
 import { withinTakeover } from "../job/takeover.js";
 import type { Lease } from "../lease.js";
 import { enclosingAttempts } from "../request/invocation.js";
+import { refuseInTry } from "../request/tries.js";
 import type { Run } from "../run.js";
 import type { Api } from "../transport/api.js";
 import { isFreeze, waitUntilLifted } from "../transport/freeze.js";
@@ -34,6 +35,7 @@ export class Execution {
 
   static async run(handles: Context, intent: Intent): Promise<unknown> {
     const context = withinTakeover(handles, intent.request);
+    refuseInTry("a run-once call");
     checkStepRun(context.run);
     const execute = (hooks?: OnceHooks) => Execution.#start(context, intent, hooks);
     return context.run?.worker?.once(intent.request.action, execute) ?? execute();

@@ -41,7 +41,7 @@ export function urlsAbove(url: string): string[] {
   return urls;
 }
 
-export function changesIn({ headers }: Response): Changes {
+export function changesIn({ headers }: Pick<Response, "headers">): Changes {
   const names: unknown = parseJson(headers.get("Ringfence-Changed") ?? "");
   const isValid =
     Array.isArray(names) && names.every((each) => typeof each === "string" && LISTED.test(each));

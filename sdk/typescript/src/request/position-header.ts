@@ -5,6 +5,8 @@
  * database sort by age.
  */
 export const READ_POSITION = "Ringfence-Read-Position";
+/** The item with which a guard also checks the resources that the write has only read. */
+export const CHECKED_READS = "reads=checked";
 export const MAX_DIRECT_READS = 64;
 const MAX_BYTES = 6000;
 /** Beside many open transactions, only a version resolves a conflict. So the latest ones have room of their own. */
@@ -35,6 +37,12 @@ function databaseOf(position: string): string {
 export function ofSameDatabase(position: string, others: readonly string[]): string[] {
   const database = databaseOf(position);
   return others.filter((each) => !database || ["", database].includes(databaseOf(each)));
+}
+
+/** Returns whether a position has the epoch or the database ID of one of these. */
+export function isOfDatabases(position: string, known: readonly string[]): boolean {
+  const [epoch, database] = [epochOf(position), databaseOf(position)];
+  return known.some((each) => epochOf(each) === epoch || (database !== "" && databaseOf(each) === database));
 }
 
 export function ofOtherDatabases(positions: readonly string[], known: readonly string[]): string[] {
@@ -74,6 +82,8 @@ export class PositionHeader {
     readonly versions: ReadonlyMap<string, string> = new Map(),
     /** The resources of which the writer has no current copy, because of its own changes, oldest first. */
     readonly outdated: readonly string[] = [],
+    /** The older positions on which a rejected body was first sent, by resource. Each needs a direct read. */
+    readonly bodies: ReadonlyMap<string, string> = new Map(),
   ) {}
 
   static parse(text: string): PositionHeader {
@@ -104,11 +114,11 @@ export class PositionHeader {
   }
 
   withWriter(writer: string): PositionHeader {
-    return new PositionHeader(this.general, this.direct, writer, this.versions, this.outdated);
+    return new PositionHeader(this.general, this.direct, writer, this.versions, this.outdated, this.bodies);
   }
 
   withOutdated(outdated: readonly string[]): PositionHeader {
-    return new PositionHeader(this.general, this.direct, this.writer, this.versions, outdated);
+    return new PositionHeader(this.general, this.direct, this.writer, this.versions, outdated, this.bodies);
   }
 
   /** Returns a header that is no newer than either for any resource. An empty one stays empty. */
@@ -142,8 +152,14 @@ export class PositionHeader {
 
     const direct = [...this.direct].slice(-MAX_DIRECT_READS);
     const writer = this.writer ? [`writer=${this.writer}`] : [];
+    const reads = () => [
+      ...direct.map((pair) => pair.join("=")),
+      ...direct.flatMap(([name]) =>
+        this.bodies.has(name) ? [`${name};body=${this.bodies.get(name)!}`] : [],
+      ),
+    ];
     const text = (versions: string[]) =>
-      [...general, ...versions, ...outdated, ...direct.map((pair) => pair.join("=")), ...writer].join(",");
+      [...general, ...versions, ...outdated, ...reads(), ...writer].join(",");
 
     // A resource whose read is dropped gets the general positions, which are older.
     while (text([]).length > MAX_BYTES) direct.shift();
@@ -160,13 +176,25 @@ export class PositionHeader {
   }
 }
 
+/** Returns whether an item states a version of its resource. */
+export function isVersion(item: string): boolean {
+  return /;\d+=/.test(item);
+}
+
+/** Removes the items that concern only one request, so that the rest can be stored with a request for approval. */
+export function withoutRequestItems(text: string): string {
+  const isKept = (item: string) => item.trim() !== CHECKED_READS && !item.includes(";body=");
+  return text.split(",").filter(isKept).join(",");
+}
+
 /** Drops the first versions of a program's own header until it fits. A version only excuses a conflict. */
 export function shortenJoined(text: string): string {
   if (text.length <= MAX_JOINED_BYTES) return text;
 
   let items = [...new Set(text.split(",").map((each) => each.trim()))];
   // Two versions of a resource void each other, so they go together.
-  for (const prefix of items.filter((item) => item.includes(";")).map((item) => `${item.split(";")[0]!};`))
-    if (items.join(",").length > MAX_JOINED_BYTES) items = items.filter((item) => !item.startsWith(prefix));
+  for (const prefix of items.filter(isVersion).map((item) => `${item.split(";")[0]!};`))
+    if (items.join(",").length > MAX_JOINED_BYTES)
+      items = items.filter((item) => !(item.startsWith(prefix) && isVersion(item)));
   return items.join(",");
 }

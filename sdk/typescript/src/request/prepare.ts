@@ -14,6 +14,8 @@ export interface Prepared {
   url: string;
   init: RequestInit & { method: string; headers: Headers; signal?: AbortSignal };
   digest: string;
+  /** Whether an earlier copy under its key may have taken effect, or may still do so. */
+  hasLostCopy?: boolean;
 }
 
 /** Reads the whole body, because the key depends on it and a resend must be identical. Call `release` afterwards. */

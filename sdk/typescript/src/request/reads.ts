@@ -19,21 +19,19 @@ import {
   type PendingWrite,
   Reader,
   RememberedReads,
+  type Saved,
   urlOf,
 } from "./remembered.js";
 import { parseUrl } from "./url.js";
 import { type Rereader, RunWriter } from "./writers.js";
 
 const OWN_CONDITIONS = [READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version"];
-const REREADS =
-  "if a helper or another task makes that read, give each task its own `guardFetch(lease, { rereads })`, with the IDs " +
-  "from `resourcesToRead`";
+const OTHER_READS =
+  "only a direct read that follows in the same async function counts; for any other, such as a list, a POST or that " +
+  "of a helper, read and write inside `lease.retryOnConflict`";
 const SHARED =
   "the run has read this resource twice before a write, or has used it concurrently, so its own writes conflict too; " +
-  "a loop that polls avoids that with its own `guardFetch(lease, { rereads: [] })`";
-const OLD_BODY =
-  "this body was first sent before that read, so the read does not count for it; build the body from the new read, " +
-  "or if you have decided on the same one, send that read's ETag in `If-Match`";
+  "to avoid that, read and write inside `lease.retryOnConflict`";
 const runs = new WeakMap<object, RunReads>();
 
 /** The reads of a running step. */
@@ -48,6 +46,23 @@ export interface StepReads {
   readonly readUrls: string[];
   /** The resources that its writes have changed, and its reads of changed ones. */
   readonly changes: ChangeEvent[];
+  /** The stored positions of the drafts that had ended before it began. They can be missing. */
+  readonly drafts: readonly (Saved | undefined)[];
+  readonly usesDrafts: boolean;
+}
+
+/** Gives one write its positions, and takes note of its responses. */
+export interface WritePositions {
+  /** The remedy for the last response, if that is a conflict whose cause only the client knows. */
+  advice?: string;
+  /** Sets the header before the first send. Every later copy keeps it. */
+  prepare(request: Prepared): void;
+  /** Returns whether the request has got further positions, and must be resent. */
+  receive(request: Prepared, response: Response): Promise<boolean>;
+  /** An earlier request can have taken effect in place of this one. */
+  noteFailure(error: unknown): undefined;
+  /** Takes note of the last response. After a timeout or a server error, the write may still take effect. */
+  end(response?: Response): void;
 }
 
 /** The line of work to which a request belongs. */
@@ -59,8 +74,12 @@ export interface Caller {
 }
 
 /** A program's stub for `fetch` can return a read without headers. */
-function positionsIn({ headers }: { headers?: Headers }): PositionHeader {
+export function positionsIn({ headers }: { headers?: Headers }): PositionHeader {
   return PositionHeader.parse(headers?.get(READ_POSITION) ?? "");
+}
+
+export function hasOwnCondition(headers: Headers): boolean {
+  return OWN_CONDITIONS.some((name) => headers.has(name));
 }
 
 export function readsOf(run: object): RunReads {
@@ -80,7 +99,12 @@ export class RunReads {
   }
 
   /** Takes note of the resources that a write has changed, from its response or a stored copy. */
-  noteChanges(address: string, response: Response, { rereader, step }: Caller, isSave = false): void {
+  noteChanges(
+    address: string,
+    response: Pick<Response, "headers">,
+    { rereader, step }: Caller,
+    isSave = false,
+  ): void {
     const [{ origin, pathname }, changes] = [parseUrl(address), changesIn(response)];
     const url = urlOf(origin, pathname);
     const events = this.actions.noteChanges(url, changes, isSave && !rereader);
@@ -120,16 +144,14 @@ export class RunReads {
   }
 }
 
-/** Gives one write its positions, and takes note of its responses. */
-export class WriteReads {
-  /** The remedy for the last response, if that is a conflict whose cause only the client knows. */
+/** The positions of a write that is based on the run's remembered reads. */
+export class WriteReads implements WritePositions {
   advice?: string;
   readonly #reader: Reader;
   readonly #inContext: readonly Copy[];
   #write?: PendingWrite;
   #copy?: CopyWrite;
   #began = 0;
-  #address?: string;
   #reservedUrl?: string;
   #hasRunWriter = false;
 
@@ -141,16 +163,15 @@ export class WriteReads {
     this.#inContext = caller.rereader || caller.step ? [] : copiesOfLine(reads);
   }
 
-  /** Sets the header before the first send. Every later copy keeps it. */
   prepare({ url: address, digest, init }: Prepared): void {
     if (this.#began) return;
     const [{ origin, pathname }, { headers, method }] = [parseUrl(address), init];
     const [{ remembered, copies, writers, actions }, { rereader, step }] = [this.reads, this.caller];
     const url = urlOf(origin, pathname);
-    const isChecked = !OWN_CONDITIONS.some((name) => headers.has(name));
+    const isChecked = !hasOwnCondition(headers);
     if (rereader && isChecked && remembered.mayReplace(url, method))
       this.#reserve(rereader, url, `${method} ${pathname}`);
-    [this.#began, this.#address] = [copies.tick(), address];
+    this.#began = copies.tick();
     if (isWrite(address, init))
       this.#copy = copies.beginWrite(url, method, rereader ? 0 : 1, step?.copies, this.#inContext);
     for (const each of [actions, this.#reader.actions]) each.noteWrite(url);
@@ -177,13 +198,19 @@ export class WriteReads {
     writing.add((this.#reservedUrl = url));
   }
 
-  /** An earlier request can have taken effect in place of this one. */
   noteFailure(error: unknown): undefined {
-    if (this.#address && error instanceof AlreadyWritten && error.response)
-      this.reads.noteChanges(this.#address, error.response, this.caller);
+    if (!(error instanceof AlreadyWritten && error.written)) return;
+    this.#noteOwnCopy(error.written.url, error.written);
+    this.reads.noteChanges(error.written.url, error.written, this.caller);
   }
 
-  /** Takes note of the last response. After a timeout or a server error, the write may still take effect. */
+  /** Only a step's key shows that the earlier copy is this job's. */
+  #noteOwnCopy(url: string, response: Pick<Response, "headers">): void {
+    if (!this.caller.step) return;
+    const reader = this.#write?.isNewWriter ? undefined : this.#reader;
+    this.reads.remembered.noteOwnCopy(parseUrl(url).origin, positionsIn(response), reader);
+  }
+
   end(response?: Response): void {
     if (this.#reservedUrl) this.caller.rereader?.writing.delete(this.#reservedUrl);
     this.#copy?.end(response?.headers.get("Ringfence-Resource") ?? undefined);
@@ -191,7 +218,6 @@ export class WriteReads {
     if (this.#hasRunWriter && isDefinite) this.reads.writers.endWrite();
   }
 
-  /** Returns whether the request has got further positions, and must be resent. */
   async receive({ url, init }: Prepared, response: Response): Promise<boolean> {
     const [received, { remembered }] = [positionsIn(response), this.reads];
     this.advice = undefined;
@@ -202,6 +228,7 @@ export class WriteReads {
       const isReplay = response.headers.get("Idempotency-Replayed") === "true";
       if (this.#write) remembered.noteSuccess(this.#write, received, isReplay);
       else remembered.noteWritten(parseUrl(url).origin, this.#reader, positionsIn(init), received, isReplay);
+      if (isReplay) this.#noteOwnCopy(url, response);
       this.reads.noteChanges(url, response, this.caller, init.method === "PUT" && !isReplay);
     } else if (this.#write && (await this.#noteRejection(this.#write, response))) {
       init.headers.set(READ_POSITION, String(this.#write.sent));
@@ -212,17 +239,18 @@ export class WriteReads {
   }
 
   async #noteRejection(write: PendingWrite, response: Response): Promise<boolean> {
-    const { error } = (await problemOf(response).catch(() => undefined)) ?? {};
+    const { error, same_body: isSameBody } = (await problemOf(response).catch(() => undefined)) ?? {};
     const resources = await resourcesToRead(response);
-    if (error === "stale_version" && resources.length > 0) this.advice = this.#adviceFor(write, resources);
+    // The guard's own text explains a rejected body, for which no further read helps.
+    if (error === "stale_version" && resources.length > 0 && !isSameBody)
+      this.advice = this.#adviceOnConflict();
     return this.reads.remembered.noteRejection(write, error, resources);
   }
 
-  #adviceFor({ unseen }: PendingWrite, resources: string[]): string | undefined {
+  #adviceOnConflict(): string | undefined {
     const { rereader, step } = this.caller;
-    if (resources.some((name) => unseen.includes(name))) return OLD_BODY;
     if (rereader) return undefined;
     if (this.#copy?.isShared) return SHARED;
-    return step ? undefined : REREADS;
+    return step ? undefined : OTHER_READS;
   }
 }

@@ -3,7 +3,8 @@
  *
  * The SDK cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read may be
  * another task's, or a check whose content the program ignores. It therefore counts only after a 412, and only for
- * the retry of the rejected write. A PUT with the rejected body is not built on that read at all.
+ * the retry of the rejected write. A PUT or PATCH with the rejected body need not be built on that read at all, so it
+ * also names the earlier one, and the guard compares the columns.
  *
  * `sdk/vectors/remembered-reads.json` has the rule's cases.
  */
@@ -125,12 +126,10 @@ export interface PendingWrite {
   readonly reader: Reader;
   /** The positions at the start of the write. A later read cannot have influenced its body. */
   sent: PositionHeader;
-  /** For a PUT, its URL and the digest of its content. */
+  /** For a PUT or PATCH, its URL and the digest of its content. */
   readonly body?: string;
   /** The latest reads from which that body can have been built. */
   seen: DirectReads;
-  /** The resources whose renewal does not count, because the body is older. */
-  readonly unseen: string[];
   /** The resources that the task has changed since the read behind that body. */
   readonly outdated: string[];
   isNewWriter: boolean;
@@ -150,7 +149,7 @@ export class RememberedReads {
   readonly #services = new Map<string, Service>();
   /** The resource that a direct read of each URL has shown. */
   readonly #resources = new Map<string, string>();
-  /** The PUTs that have got 412, each with the reads from before its first send, and its header. */
+  /** The PUTs and PATCHes that have got 412, each with the reads from before its first send, and its header. */
   readonly #staleBodies = new Map<string, { seen: DirectReads; sent: PositionHeader }>();
   readonly #restoredWriters = new Set<string>();
   #hasUnknownReads = false;
@@ -192,9 +191,8 @@ export class RememberedReads {
       target: `${method} ${origin}${path}`,
       reader,
       sent: new PositionHeader(),
-      body: isPut && service ? `${url} ${digest}` : undefined,
+      body: (isPut || method === "PATCH") && service ? `${url} ${digest}` : undefined,
       seen: new Map(),
-      unseen: [],
       outdated: isPut && service ? reader.actions.outdatedResources(url, this.#resources.get(url)) : [],
       isNewWriter: copy.isShared === true || (isPut && reader.actions.isOutdated(url)),
     };
@@ -203,7 +201,8 @@ export class RememberedReads {
 
     const renewed = reader.renewedFor(write.target);
     const general = this.#hasUnknownReads ? [FOREIGN] : this.#general(service);
-    write.sent = headerOf(service, general, isPut ? this.#readsBehindBody(write, renewed, copy) : renewed);
+    const bodies = write.body ? this.#readsBehindBody(write, renewed, general, copy) : undefined;
+    write.sent = headerOf(service, general, renewed, bodies);
 
     // The route may require a direct read of its own resource.
     const own = [url, ...urlsAbove(url)].map((each) => this.#resources.get(each)).find(Boolean);
@@ -211,30 +210,41 @@ export class RememberedReads {
     return write;
   }
 
-  /** Returns the renewals of a PUT. A generic retry reads again, and then sends its old body. */
-  #readsBehindBody(write: PendingWrite, renewed: DirectReads, copy: CopyFacts): DirectReads {
+  /** Returns the positions from which a rejected body was built. A generic retry reads again, and then resends it. */
+  #readsBehindBody(
+    write: PendingWrite,
+    renewed: DirectReads,
+    general: readonly string[],
+    copy: CopyFacts,
+  ): Map<string, string> {
+    const bodies = new Map<string, string>();
     const own = this.#resources.get(write.url);
     const { seen, sent } = this.#staleBodies.get(write.body!) ?? {};
     write.seen = seen ?? new Map(renewed);
     if (!seen) {
       const latest = own && (write.reader.latest.get(own) ?? copy.read);
       if (latest) write.seen.set(own, latest);
-      return renewed;
+      return bodies;
     }
 
     // Another ID could excuse the very change for which the body was rejected.
     write.isNewWriter ||= sent!.writer !== write.reader.writerAt(write.url);
     write.outdated.push(...sent!.outdated.filter((each) => !write.outdated.includes(each)));
 
-    const counted: DirectReads = new Map();
     for (const [name, renewal] of renewed) {
       // The body does not depend on another row that the handler changes.
-      const isOwn = !own || `${name}/`.startsWith(`${own}/`);
-      const read = isOwn ? seen.get(name) : renewal;
-      if (isOwn) write.unseen.push(name);
-      if (read) counted.set(name, read);
+      if (own && !`${name}/`.startsWith(`${own}/`)) continue;
+      const read = seen.get(name);
+      if (read?.version && read.version === renewal.version) continue;
+      bodies.set(name, read?.position ?? ofSameDatabase(renewal.position, general)[0] ?? FOREIGN);
     }
-    return counted;
+    return bodies;
+  }
+
+  /** Returns the run's oldest position of each epoch that this origin has shown. */
+  oldestOf(origin: string): string[] {
+    const service = this.#services.get(origin);
+    return service ? this.#general(service) : [];
   }
 
   #general({ epochs }: Service): string[] {
@@ -249,7 +259,7 @@ export class RememberedReads {
       const [oldest] = ofSameDatabase(shown.get(name)!, sent.general);
       if (oldest) put(direct, name, direct.get(name) ?? oldest);
     }
-    write.sent = new PositionHeader(sent.general, direct, "", sent.versions, write.outdated);
+    write.sent = new PositionHeader(sent.general, direct, "", sent.versions, write.outdated, sent.bodies);
 
     // A guard gives a write without an ID a new one. An ID from here would keep the cluster from seeing that every
     // attempt is rejected alike.
@@ -297,6 +307,16 @@ export class RememberedReads {
     if (!isAnothers) reader.writer.id ||= received.writer;
   }
 
+  /**
+   * Continues from the first copy of a step's write, whose response was lost. Its row is the job's own work, but any
+   * edit since its position is not. Without a `reader`, the write counts as another writer's, as it did when it was sent.
+   */
+  noteOwnCopy(origin: string, received: PositionHeader, reader?: Reader): void {
+    if (received.general.length === 0) return;
+    this.#add(origin, received.general);
+    if (reader && received.writer) reader.writer.id = received.writer;
+  }
+
   /** `renewed` has the renewals of the step. */
   save(reader: Reader, renewed: DirectReads): Saved {
     const text = (service: Service) =>
@@ -321,12 +341,17 @@ export class RememberedReads {
   }
 }
 
-function headerOf({ epochs }: Service, general: readonly string[], reads: DirectReads): PositionHeader {
+function headerOf(
+  { epochs }: Service,
+  general: readonly string[],
+  reads: DirectReads,
+  bodies?: ReadonlyMap<string, string>,
+): PositionHeader {
   const [direct, versions] = [new Map<string, string>(), new Map<string, string>()];
   for (const [name, { position, version }] of reads) {
     if (!epochs.has(epochOf(position))) continue;
     direct.set(name, position);
     if (version) versions.set(name, version);
   }
-  return new PositionHeader(general, direct, "", versions);
+  return new PositionHeader(general, direct, "", versions, [], bodies);
 }

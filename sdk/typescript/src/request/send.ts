@@ -1,14 +1,18 @@
 import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js";
+import { sleep } from "../common/time.js";
 import type { Lease } from "../lease.js";
 import { freezeOf } from "../transport/freeze.js";
 import { evidenceOf, markUnsent, problemOf, withAdvice } from "./evidence.js";
 import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
-import type { WriteReads } from "./reads.js";
+import type { WritePositions } from "./reads.js";
 
 const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 /** A renewal that is already in progress can bring another outdated grant. */
 const MAX_RENEWALS = 3;
+const MAX_GRANT_PAUSE_MS = 10_000;
+/** A proxy gives these in place of a response that it has lost. */
+export const LOST_STATUSES = [502, 503, 504];
 
 /** The settings of one `guardFetch` or `gatewayFetch`. */
 export interface Adapter {
@@ -40,7 +44,7 @@ export async function send(
   fetch: Fetch,
   request: Prepared,
   rejections?: Rejection[],
-  reads?: WriteReads,
+  reads?: WritePositions,
   lease?: Lease,
 ): Promise<Response> {
   const { url, init } = request;
@@ -50,8 +54,9 @@ export async function send(
   const retract = isWrite(url, init) ? noteWrite() : undefined;
   try {
     let response = await fetch(url, init);
-    let renewals = 0;
-    const hasNewGrant = async () => renewals++ < MAX_RENEWALS && (await renewGrant(request, response, lease));
+    const renewals = { left: MAX_RENEWALS };
+    const hasNewGrant = async () =>
+      lease && renewals.left > 0 && renewGrant(request, response, lease, renewals);
     const mayNeedGrant = () =>
       response.status === 503 || (response.status === 409 && freezeOf(init.headers.get("Ringfence-Grant")));
     while ((mayNeedGrant() && (await hasNewGrant())) || (await reads?.receive(request, response))) {
@@ -84,13 +89,30 @@ export async function send(
  * Returns whether a guard has asked for a newer grant, as after a change of policy, a failover or a freeze, and the request
  * now has one. With a long TTL, the lease's next renewal can be minutes away.
  */
-async function renewGrant({ init }: Prepared, response: Response, lease?: Lease): Promise<boolean> {
-  const { error, field } = (await problemOf(response).catch(() => undefined)) ?? {};
-  const rejected = init.headers.get("Ringfence-Grant");
+async function renewGrant(
+  { init }: Prepared,
+  response: Response,
+  lease: Lease,
+  renewals: { left: number },
+): Promise<boolean> {
+  const { error, field, retry_after_ms } = (await problemOf(response).catch(() => undefined)) ?? {};
+  let rejected = init.headers.get("Ringfence-Grant");
   // To a guard of 0.1.9, the grant of a frozen lease has expired.
   const isOutdated =
     (error === "busy" && field === "grant") || (error === "grant_expired" && freezeOf(rejected));
-  const grant = isOutdated && (await lease?.renewGrant(rejected, init.signal));
+  if (!isOutdated) return false;
+
+  // After a restart of its database, a guard also rejects every grant that is issued before this time has passed.
+  const waitMs = retry_after_ms ?? 0;
+  if (waitMs <= MAX_GRANT_PAUSE_MS) renewals.left--;
+  if (waitMs > 0) {
+    const signal = AbortSignal.any([lease.signal, ...(init.signal ? [init.signal] : [])]);
+    await sleep(Math.min(waitMs, MAX_GRANT_PAUSE_MS), signal).catch(() => {});
+    if (signal.aborted || lease.reason) return false;
+    rejected = lease.grant;
+  }
+
+  const grant = await lease.renewGrant(rejected, init.signal);
   if (grant) init.headers.set("Ringfence-Grant", grant);
   return Boolean(grant);
 }

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
-import { guardFetch } from "ringfence";
+import { guardFetch, LeaseLost } from "ringfence";
 import { until } from "../support/wait.js";
 import {
   agent,
@@ -246,5 +246,29 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
     child.signal("SIGINT");
     assert.deepEqual(await child.exited, [0, null]);
     await assertFree(scope);
+  });
+});
+
+describe("a lost lease in `await using`", () => {
+  async function useAndLose(t, use) {
+    await using lease = await (await newRun(t)).lease(newScope());
+    const { signal } = lease;
+    lease.interrupt();
+    use(lease, signal);
+  }
+
+  for (const [name, use] of Object.entries({
+    "has not noticed the loss": () => {},
+    "has called `check`": (lease) => lease.check(),
+    "has checked the signal": (_, signal) => signal.throwIfAborted(),
+  }))
+    it(`throws LeaseLost if the block ${name}`, (t) => assert.rejects(useAndLose(t, use), LeaseLost));
+
+  it("still fails a callback that has caught the loss", async (t) => {
+    const holding = (await newRun(t)).lease(newScope(), (lease) => {
+      lease.interrupt();
+      assert.throws(() => lease.check(), LeaseLost);
+    });
+    await assert.rejects(holding, LeaseLost);
   });
 });

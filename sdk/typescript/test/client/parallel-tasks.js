@@ -170,7 +170,7 @@ describe("the tasks of a run", () => {
       assert.deepEqual(await inOrder(script), [true, true, true], String(script));
   });
 
-  it("tells a program that polls to use `rereads`", async () => {
+  it("tells a program that polls to use `retryOnConflict`", async () => {
     const fetch = async (_, { method, headers }) => {
       if (!method) return new Response("", { headers: { [POSITION]: expandPositions("doc/1=A1") } });
       if (headers.get(POSITION).includes("writer")) return new Response();
@@ -180,7 +180,7 @@ describe("the tasks of a run", () => {
     const send = guardFetch(newLease(), { fetch });
     const [read, save] = [{}, { method: "PUT" }].map((init) => () => send("http://shop.test/doc/1", init));
     for (const request of [read, read, save]) assert.ok((await request()).ok);
-    assert.match((await (await save()).json()).detail, /^doc\/1 changed; the run has read .* twice.*rereads/);
+    assert.match((await (await save()).json()).detail, /^doc\/1 changed; the run has read .* twice.*retryOnConflict/);
   });
 });
 

@@ -7,6 +7,7 @@ import { Positions, readReceipts } from "../../dist/agents/conversation/position
 import { parseStored } from "../../dist/job/step-reads.js";
 import { FOREIGN, PositionHeader, shortenJoined } from "../../dist/request/position-header.js";
 import { directReads, Reader, RememberedReads, urlOf } from "../../dist/request/remembered.js";
+import { TryPositions } from "../../dist/retry/positions.js";
 import { expandPositions } from "../support/positions.js";
 
 const POSITION = "Ringfence-Read-Position";
@@ -56,25 +57,43 @@ function checkEvents({ events }) {
         event.method ?? "PUT",
         event.body ?? String(number),
       );
+      const isPut = (event.method ?? "PUT") === "PUT";
       for (const send of event.sends) {
         assert.equal(named(write.sent), expand(send.header));
         assert.equal(
           reads.noteRejection(write, send.error, send.resources ?? []),
           send !== event.sends.at(-1),
         );
-        assert.equal(
-          write.unseen.some((name) => send.resources?.includes(name)),
-          "is_old_body" in send,
-        );
         if (send.error) continue;
 
         reads.noteSuccess(write, header(send.received), send.is_replay);
         const changes = { subject: send.resource ?? "", changed: send.changed };
-        const stored = reader.actions.noteChanges(write.url, changes, !!write.body && !send.is_replay);
+        const stored = reader.actions.noteChanges(write.url, changes, isPut && !send.is_replay);
         assert.deepEqual(stored, send.stored ?? stored);
       }
     }
   }
+}
+
+function checkInvocation({ run = [], drafts = [], invocation, header: expected, final }) {
+  const [remembered, positions] = [new RememberedReads(), new TryPositions("0".repeat(32))];
+  const saved = drafts.map((draft) => (draft ? mapValues(draft, expand) : undefined));
+  for (const draft of saved) remembered.restore(new Reader(), draft);
+  for (const { origin = "shop", read } of [...run, ...invocation])
+    remembered.noteRead(origin, "/", header(read));
+  for (const [at, { read, overlaps }] of invocation.entries())
+    positions.noteRead(header(read), 2 * at - (overlaps ? 1.5 : 0), 2 * at + 1);
+
+  const choice = positions.choose(remembered.oldestOf("shop"), saved);
+  assert.deepEqual(choice, { header: expand(expected).replace("N1", "0".repeat(32)), final });
+}
+
+function checkInvocationRows({ invocation_rows, key_chars, position, is_sent }) {
+  const [names, positions] = [namesOf(invocation_rows, key_chars), new TryPositions("0".repeat(32))];
+  for (const [at, name] of names.entries())
+    positions.noteRead(header(`${name}=${position}`), 2 * at, 2 * at + 1);
+  const sent = positions.choose([expand(position)], []).header;
+  assert.deepEqual(sent && [...PositionHeader.parse(sent).direct.keys()], is_sent ? names : null);
 }
 
 function checkRows({ rows, key_chars, position, is_joined, direct, versions }) {
@@ -106,6 +125,8 @@ describe("the remembered reads of a run", () => {
   for (const vector of cases)
     it(vector.name, () => {
       if (vector.events) checkEvents(vector);
+      else if (vector.invocation) checkInvocation(vector);
+      else if (vector.invocation_rows) checkInvocationRows(vector);
       else if (vector.rows) checkRows(vector);
       else if ("stored" in vector) assert.deepEqual(parseStored(vector.stored).reads ?? null, vector.saved);
       else assert.equal(String(header(vector.parse)), expand(vector.header));

@@ -41,8 +41,21 @@ const COMMANDS = {
     clientOf(rest).assignJob(job, scope, { redo, waitMs }),
   cancel: ({ assignment, only_this_id: onlyThisId, ...rest }) =>
     clientOf(rest).cancelAssignment(assignment, { onlyThisId }),
-  step: ({ name, arguments: input, undoes, rerunnable }, { lease }) =>
-    lease.step(name, input, runFunction, { undoes, rerunnable }),
+  step: ({ name, arguments: input, undoes, rerunnable, uses_drafts }, { lease }) =>
+    lease.step(name, input, runFunction, {
+      undoes,
+      rerunnable,
+      ...(uses_drafts === false && { usesDrafts: false }),
+    }),
+  retry_on_conflict: (_, worker) =>
+    worker.lease.retryOnConflict(async (fetch) => {
+      worker.fetch = fetch;
+      try {
+        return await runFunction();
+      } finally {
+        delete worker.fetch;
+      }
+    }),
   once: ({ resource, action, slot, arguments: input, accept }, { lease }) =>
     lease.once(
       { resource, action, slot, approvalWaitMs: 0, ...(accept && { accept }) },
@@ -55,7 +68,7 @@ const COMMANDS = {
 
   async send(
     { via, url, name, method, headers, body, wait_ms: waitMs, request_approval: requestApproval },
-    { lease },
+    { lease, fetch: source = lease },
   ) {
     // A released SDK rejects an option that it does not know.
     const options = {
@@ -64,7 +77,7 @@ const COMMANDS = {
       ...(requestApproval === false && { requestApproval }),
     };
     const send =
-      via === "guard" ? ringfence.guardFetch(lease, options) : ringfence.gatewayFetch(lease, { url, name });
+      via === "guard" ? ringfence.guardFetch(source, options) : ringfence.gatewayFetch(source, { url, name });
     return describeResponse(await send(url, { method, headers, body }));
   },
 
@@ -114,8 +127,8 @@ async function serve() {
 
     try {
       await reply({ ok: (await COMMANDS[command.do](command, workers.get(command.worker))) ?? null });
-    } catch ({ name, code, message, response }) {
-      await reply({ error: name, code, message, response: await describeResponse(response) });
+    } catch ({ name, code, message, created, response }) {
+      await reply({ error: name, code, message, created, response: await describeResponse(response) });
     }
   }
 }
