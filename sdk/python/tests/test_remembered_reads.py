@@ -5,6 +5,7 @@ import re
 import pytest
 
 from ringfence._job.step_reads import saved_in
+from ringfence._request.invocation_reads import InvocationReads
 from ringfence._request.position_header import FOREIGN, PositionHeader, shorten_joined
 from ringfence._request.remembered import Reader, RememberedReads, direct_reads, url_of
 
@@ -51,6 +52,30 @@ def test_the_stored_positions_of_a_step_are_parsed(case):
     assert saved_in(case["stored"]) == case["saved"]
 
 
+@cases_with("invocation")
+def test_a_write_has_the_positions_of_its_invocation(case):
+    run, reads = RememberedReads(), InvocationReads()
+    drafts = [it and {name: expand(each) for name, each in it.items()} for it in case.get("drafts", [])]
+    for draft in drafts:
+        run.restore(Reader(), draft)
+    for read in [*case.get("run", []), *case["invocation"]]:
+        run.note_read(read.get("origin", "shop"), "/", header(read["read"]))
+    for number, read in enumerate(case["invocation"]):
+        reads.note(header(read["read"]), 10 * number - (9 if "overlaps" in read else 0), 10 * number + 5)
+
+    sent, finality = reads.header(run.oldest_at("shop"), drafts, "N1")
+    assert (str(sent), finality) == (expand(case["header"]), case.get("final"))
+
+
+@cases_with("invocation_rows")
+def test_an_invocation_has_a_limit_on_direct_reads(case):
+    reads, position = InvocationReads(), expand(case["position"])
+    for row in range(case["invocation_rows"]):
+        reads.note(header(f"doc/{row:0{case['key_chars']}}={case['position']}"), row, row)
+    sent, _ = reads.header([position], [], "1" * 32)
+    assert sent.has_room_for_reads == case["is_sent"]
+
+
 @cases_with("events")
 def test_a_write_has_the_positions_of_its_run(case):
     reads, readers, renewed, writers = RememberedReads(), {"main": Reader(), "other": Reader()}, {}, {}
@@ -82,7 +107,6 @@ def test_a_write_has_the_positions_of_its_run(case):
                 assert named(write.sent) == expand(send["header"])
                 must_resend = reads.note_rejection(write, send.get("error"), send.get("resources", []))
                 assert must_resend == (send is not event["sends"][-1])
-                assert bool({*write.unseen} & {*send.get("resources", [])}) == ("is_old_body" in send)
                 if "error" not in send:
                     reads.note_success(write, header(send.get("received", "")), "is_replay" in send)
                     changes = send.get("resource", ""), send.get("changed")

@@ -14,7 +14,9 @@ from ._job.observer import OBSERVER, note_read, note_request
 from ._job.takeover import current_takeover
 from ._lease.evidence import CURRENT_WRITES
 from ._lease.freeze import wait_while_frozen
+from ._lease.invocation_context import current_invocation
 from ._lease.lease import LeaseState
+from ._lease.run import RunState
 from ._lease.step_context import RUNNING_STEPS, current_step, refuse, refuse_unnamed, step_of, unnamed
 from ._lease.view import LeaseView
 from ._request.attempt import CURRENT, Attempt, current_attempt
@@ -33,10 +35,13 @@ from ._request.exchange import (
 from ._request.gateway import Gateway
 from ._request.grants import async_with_renewals, with_renewals
 from ._request.hooks import ahead_of_hooks, async_ahead_of_hooks
-from ._request.reads import RunReads, WriteReads, reads_of, rereader_of
+from ._request.invocation import CALL, Invocation, InvokedWrite, reading_invocation, writing_invocation
+from ._request.lost_responses import resend_if_lost
+from ._request.reads import RunReads, WriteReads, has_own_condition, location_of, reads_of, rereader_of
 from ._request.redirects import RedirectTrace, hops_of, strip_on_redirect
 from ._request.relay import tick
 from ._request.resends import Resends
+from ._transport.session import key_header
 
 # The request extension in which `auth_flow`, which cannot await, hands an exchange to `async_auth_flow`.
 _DEFERRED = "ringfence_deferred"
@@ -68,13 +73,14 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     It adds the latest grant to each write, and an `Idempotency-Key` if the write has none. After a loss, a
     write raises `LeaseLost` and is not sent. GET, HEAD and OPTIONS requests get only `Ringfence-Read: true`,
     which asks for a read position. If a guard finds the grant outdated, as after a change of policy, the
-    lease is renewed at once and the write is resent.
+    lease is renewed, after any delay that the guard asks for, and the write is resent.
 
-    The run remembers those positions, so a write gets 412 if someone else has changed one of its rows since
-    the run first read from that service. Read each resource from `resources_to_read(response)` at its own
-    URL, and decide again. Those reads count only for the retry, which has the same method and URL, and not
-    for a PUT with the rejected body. To send that body again, set `If-Match` to the new read's ETag. A write
-    with its own `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
+    The run remembers those positions, so a write gets 412 if another writer has changed one of its rows since
+    the run first read from that service. `Lease.retry_on_conflict` resolves such conflicts. Without it, read
+    each resource from `resources_to_read(response)` at its own URL, and decide again. Those reads count only
+    for the retry, which has the same method and URL. A PUT or PATCH with the rejected body then passes unless
+    it changes a column that the other writer has changed. To overwrite that, set `If-Match` to the new read's
+    ETag. A write with its own `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no position.
 
     The threads and tasks of a run conflict with each other, and a task's new read counts only for its own
     retry. If each call has a new task, as with `asyncio.wait_for`, the read counts for the next such write,
@@ -99,7 +105,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     Args:
         source: The lease or attempt whose headers to add. Default: the attempt of the run-once function
-            that sends the request, or the lease of the job.
+            that sends the request, or the lease of `retry_on_conflict` or of the job.
         name: After `resume()`, a name for the adapter's writes, which later attempts see in the history.
         wait: In a step, time to wait for an approver if a rule requires one. The write then raises
             `ApprovalPending`, and a denied one raises `ApprovalDenied`.
@@ -126,7 +132,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         self._rereader = None if rereads is None else rereader_of(rereads)
         self._source, self._name, wait_s = source, name, seconds("wait", wait)
         self._approval_wait_s = wait_s if request_approval else None
-        self._writes = CURRENT_WRITES.get()
+        self._writes, self._creator = CURRENT_WRITES.get(), current_invocation()
 
     def _current_source(self) -> LeaseView | Attempt:
         source, attempt = self._source, CURRENT.get(None)
@@ -138,6 +144,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
                 return attempt
             return source or LeaseView(lease)
 
+        if not source and (invocation := current_invocation()):
+            return LeaseView(invocation.lease)
         if not (source or attempt) and (taken := current_takeover()):
             return LeaseView(taken)
         if not (source or attempt) and RUNNING_STEPS:
@@ -151,7 +159,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     def _needs_body(self, request: Any) -> bool:
         if self._is_read(request):
             return False
-        if needs_key(request) and not isinstance(self._current_source(), Attempt):
+        if current_invocation() or (needs_key(request) and not isinstance(self._current_source(), Attempt)):
             return True
         reads = self._run_reads()
         return bool(reads and reads.gives_positions(request))
@@ -164,6 +172,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         """Unlike a write, a read needs no lease, and then belongs to no run."""
         source, step = self._source or CURRENT.get(None), current_step()
         view = source.lease if isinstance(source, Attempt) else source
+        if not view and (invocation := current_invocation()):
+            return invocation.lease
         return view._state if view else step.job.lease if step else current_takeover()
 
     def _check_address(self, lease: LeaseState | None, request: Any) -> None:
@@ -176,9 +186,10 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         self._remember(hops_of(request, response), began)
 
     def _remember(self, responses: Iterable[Any], began: int) -> None:
-        if reads := self._run_reads():
+        if lease := self._lease_if_any():
+            invocation = reading_invocation(lease.run, self._creator)
             for response in responses:
-                reads.note_read(response, self._rereader, began)
+                reads_of(lease.run).note_read(response, self._rereader, began, invocation)
 
     def _note_redirects(self, request: Any, response: Any) -> None:
         """The page to which a write redirects is a read."""
@@ -201,6 +212,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         request.headers.update(source._headers() if isinstance(source, Attempt) else lease.headers(None))
 
         step = step_of(lease.run) if is_write(request) else None
+        invocation = _invocation_of(request, lease.run, self._creator)
         if lease.run.job and is_write(request) and not isinstance(source, Attempt):
             exchange: Exchange = exchange_for(
                 lease.run.job,
@@ -216,9 +228,13 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         if is_write(request) and attempt:
             exchange.rejections = attempt._rejections
         exchange.lease = lease
-        # A tool call has the positions of its conversation.
-        if not OBSERVER.get():
-            exchange.reads = WriteReads(reads_of(lease.run), request, self._rereader, has_kept_body)
+        with _admitting(request, exchange, invocation, is_gateway=False) as invoked:
+            # A tool call has the positions of its conversation.
+            if not OBSERVER.get():
+                reads = reads_of(lease.run)
+                exchange.reads = WriteReads(
+                    reads, request, self._rereader, has_kept_body, invocation, invoked
+                )
         exchange.count_in(self._writes, lease.run.writes)
         return exchange
 
@@ -305,6 +321,33 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         return request
 
 
+def _invocation_of(request: Any, run: RunState, creator: Invocation | None) -> Invocation | None:
+    return writing_invocation(run, creator) if is_write(request) else reading_invocation(run, creator)
+
+
+@contextmanager
+def _admitting(
+    request: Any, exchange: Exchange, invocation: Invocation | None, is_gateway: bool
+) -> Iterator[InvokedWrite | None]:
+    """Make a request the one write of an invocation, unless the block fails to prepare it."""
+    if not (invocation and is_write(request)):
+        yield None
+        return
+
+    write = exchange.invoked = invocation.admit(request.method, *location_of(request.url), is_gateway)
+    if has_own_condition(request) and not invocation.has_read:
+        write.finality = "unread"
+    # A step has one key anyway.
+    if invocation.lost and not (is_gateway or current_step()):
+        request.headers.update(key_header(invocation.lost.key))
+    try:
+        resend_if_lost(request, exchange)
+        yield write
+    except BaseException:
+        invocation.writes.remove(write)
+        raise
+
+
 class _ReadHook:
     """A response hook of requests. A pickled response includes its hooks, but cannot include a lease."""
 
@@ -357,7 +400,7 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         wait: Time for which to resend a request that awaits approval, another write, a lease or a leader,
             under the same key. The last response is then returned.
         add_key: Whether to add the key. Without one, an upstream in transparent mode recognizes retries
-            itself. A job's requests always get one.
+            itself. The requests of a job and of `retry_on_conflict` always get one.
         name: After `resume()`, a name for the adapter's writes, which later attempts see in the history.
     """
 
@@ -375,10 +418,12 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         self._wait_s = seconds("wait", wait)
         self._gateway = Gateway(url, self._run.creator.nodes.directory)
         self._adds_key, self._name = add_key, name
-        self._writes = CURRENT_WRITES.get()
+        self._writes, self._creator = CURRENT_WRITES.get(), current_invocation()
 
     def _needs_body(self, request: Any) -> bool:
-        return bool(self._wait_s or (needs_key(request) and (self._adds_key or self._run.job)))
+        if self._wait_s or (is_write(request) and current_invocation()):
+            return True
+        return bool(needs_key(request) and (self._adds_key or self._run.job))
 
     def _authorize(self, request: Any) -> Exchange:
         if self._needs_body(request):
@@ -388,14 +433,20 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         request.headers["Authorization"] = f"Bearer {run.session.token}"
 
         step = step_of(run) if is_write(request) else None
+        if invocation := _invocation_of(request, run, self._creator):
+            request.headers[CALL] = invocation.call_header
+            invocation.has_read |= not is_write(request)
         if run.job:
             exchange: Exchange = exchange_for(run.job, step, request, is_gateway=True, name=self._name)
         else:
             # Reads need a key too if the upstream has `approval = "every_call"`.
             lease = self._lease.hold.id if self._lease else run.latest_lease
-            exchange = Exchange(run.keys, request, lease, adds_key=self._adds_key, is_gateway=True)
-        if request.method not in READS:
-            exchange.count_in(self._writes, run.writes)
+            adds_key = self._adds_key or bool(invocation and is_write(request))
+            exchange = Exchange(run.keys, request, lease, adds_key=adds_key, is_gateway=True)
+        exchange.waits_itself = bool(self._wait_s)
+        with _admitting(request, exchange, invocation, is_gateway=True):
+            if request.method not in READS:
+                exchange.count_in(self._writes, run.writes)
         return exchange
 
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:

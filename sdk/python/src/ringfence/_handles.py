@@ -1,8 +1,9 @@
 """The public run and lease classes."""
 
+import functools
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, ParamSpec, TypeVar, overload
 
 from typing_extensions import Self
 
@@ -10,6 +11,7 @@ from ._common.dual import block, dual
 from ._common.time import Duration, millis, seconds, wait_seconds
 from ._common.types import PooledWriteSet, grant_field, present, write_set_fields
 from ._job.call import run_step
+from ._job.conflicts import retry_on_conflict
 from ._job.history import History
 from ._job.takeover import Takeover
 from ._lease.freeze import acquire_unfrozen, wait_until_usable
@@ -22,6 +24,7 @@ from ._once.execution import Owner
 from ._transport.api import Api, AsyncApi, BlockingApi
 from ._transport.session import Session
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -54,6 +57,46 @@ class Lease(BaseLease):
         """Wait until no freeze stops the lease, which stays held. Raises `LeaseLost` after a loss."""
         block(wait_until_usable(self._state, blocking=True))
 
+    def retry_on_conflict(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a function that reads and then makes at most one write, until that write has no conflict.
+
+        The write passes if no other writer has changed its rows, or a resource that the function has read
+        directly, since this call of the function first read. After a 412 or `503 busy`, the function is
+        called again, even if it has ignored the status or raised for it. That happens up to 32 times, with
+        random pauses of at most 1 s. Any read counts, including a list or a search by POST. The function must
+        decide from its own reads, and not from a copy that it is given.
+
+        It reads and writes with `GuardAuth` or `GatewayAuth` of this run, which can be made outside it. Those
+        find the call in a context variable, so a thread that the function starts needs
+        `contextvars.copy_context`. Without it, the thread's direct reads are not checked, and its write is
+        one of the run, which another call can repeat. Each call is its own writer, so parallel ones conflict.
+
+        After a lost response, the request is resent with its key through the same HTTP client, up to 8 times,
+        and the function gets the last response. So the route must be guarded, or behind the gateway.
+
+        In a job, call this inside a step. The positions of earlier steps that have returned a value without a
+        write still apply, unless the step has `uses_drafts=False`.
+
+        Args:
+            function: The function. It can have no effect but its one write, because it can be called again.
+            args: The function's arguments.
+            kwargs: Further arguments, by name.
+
+        Returns:
+            The result of the function's last call.
+
+        Raises:
+            WriteRejected: The last call had a conflict. A 412 is final at once if the function has read
+                nothing from that database, or if the position of an earlier step applies.
+            OutcomeUnknown: The write may have taken effect.
+            AlreadyWritten: A lost copy of the write has taken effect, and its response cannot be replayed.
+            InvalidRequest: The function makes a second write, reads more than 64 resources directly before
+                its write, or calls a step, a run-once function or this method. Also if this is called inside
+                a run-once function or an agent's writing tool. In a step, the error is `StepError`.
+        """
+        result: T = block(retry_on_conflict(self._state, functools.partial(function, *args, **kwargs)))
+        return result
+
     def release(self) -> None:
         """Release the lease. If no node responds, it expires instead."""
         block(self._state.release())
@@ -82,6 +125,13 @@ class AsyncLease(BaseLease):
     async def wait_while_frozen(self) -> None:
         """Wait until no freeze stops the lease, like `Lease.wait_while_frozen`."""
         await wait_until_usable(self._state, blocking=False)
+
+    async def retry_on_conflict(
+        self, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Call a function until its write has no conflict, like `Lease.retry_on_conflict`."""
+        result: T = await retry_on_conflict(self._state, functools.partial(function, *args, **kwargs))
+        return result
 
     async def release(self) -> None:
         """Release the lease, even if this call is cancelled."""
@@ -144,9 +194,10 @@ class TakenLease(BaseTakenLease, Lease):
             args: The function's arguments, which identify the effect and must be the same in every attempt.
                 The lease, and values from a closure or `functools.partial`, are not compared.
             undoes: The name of a step that this one reverses. Afterwards, both can run again under new keys.
-            kwargs: Further arguments, by name. `rerunnable=True` is instead an option, unless the function
-                accepts that keyword. It declares that the step is safe to run again, which it then does after
-                a later step's write was rejected as stale.
+            kwargs: Further arguments, by name. Two are instead options, unless the function accepts that
+                keyword. `rerunnable=True` declares that the step is safe to run again, which it then does
+                after a later step's write was rejected as stale. `uses_drafts=False` declares that a write in
+                `retry_on_conflict` is not built on the result of an earlier step without a write.
 
         Returns:
             The function's first result. With `undoes`, `None` without a call if that step had no effect.

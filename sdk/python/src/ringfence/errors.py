@@ -192,22 +192,27 @@ class StepError(Error):
 
 
 class AlreadyWritten(Conflict):
-    """An earlier request of this step took effect, and this one did not.
+    """An earlier request of this step or this `retry_on_conflict` took effect, and this one did not.
 
-    Catch it inside the step's function, and return the result from `response`.
+    Catch it inside the function, and return the result from `response` or `created`.
     """
 
     code = "already_written"
     response: "httpx.Response | None" = None
     """The response to the earlier request, or `None` if the target no longer has it."""
+    created: Sequence[str] = ()
+    """The IDs of the resources that it created in protected tables, such as `["order/7"]`.
+
+    A guard has them even if it has not stored the response. A long list is truncated.
+    """
 
 
 class WriteRejected(Error):
-    """A step's function returned, but its write had no effect. The step can run again.
+    """A step's function returned, but its write had no effect, or `retry_on_conflict` has given up.
 
-    A job that can do without the write catches this outside the step, and checks `status`. Once a later step
-    has written, a retry of the job raises this again and sends nothing, unless the write was stale, was
-    throttled or needed approval.
+    The step can run again. A job that can do without the write catches this outside the step, and checks
+    `status`. Once a later step has written, a retry of the job raises this again and sends nothing, unless
+    the write was stale, was throttled or needed approval.
     """
 
     code = "write_rejected"

@@ -13,6 +13,7 @@ from typing import Any, Literal
 from .._common.time import now
 from .._common.types import Json, present
 from .._lease.lease import RETRY_S
+from .._request.position_header import for_approval
 from .._request.responses import field_of
 from .._transport.api import wait_for_approval
 from .._transport.freeze import is_freeze, wait_until_lifted
@@ -50,6 +51,8 @@ def claim_for(request: Any, response: Any) -> Json | None:
     further = {
         name: field_of(response, name) for name in ("further_actions", "covers", "read_positions", "summary")
     }
+    if isinstance(positions := further["read_positions"], str):
+        further["read_positions"] = for_approval(positions)
     return claim | present(expected_version=version[1] if version else None, **further)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from .._common.log import log
 from .._common.types import Json
 from .._lease.freeze import wait_until_usable
+from .._lease.invocation_context import refuse_in_invocation
 from .._lease.step_context import CURRENT_STEP, RUNNING_STEPS, current_step
 from .._transport.session import Session
 from .._transport.uninterrupted import uninterrupted
@@ -37,9 +38,9 @@ async def run_step(
     args: tuple[Any, ...],
     kwargs: Json,
 ) -> Any:
-    # A function that accepts this keyword still gets it.
-    is_option = "rerunnable" in kwargs and not takes_keyword(function, "rerunnable")
-    is_rerunnable = is_option and bool(kwargs.pop("rerunnable"))
+    refuse_in_invocation(f"the step {name!r}", "call `retry_on_conflict` inside the step instead")
+    is_rerunnable = _take_option("rerunnable", False, function, kwargs)
+    uses_drafts = _take_option("uses_drafts", True, function, kwargs)
     values = StepValues(name, function, args, kwargs)
     if job.moves:
         former = job.moves.former_texts(values.arguments_text)
@@ -52,10 +53,15 @@ async def run_step(
             await outer.run_inner(begin, functools.partial(function, *args, **kwargs), encode)
         )
 
-    call = _StepCall(job, job.session(job.lease.blocking), begin, encode)
+    call = _StepCall(job, job.session(job.lease.blocking), begin, encode, _uses_drafts=uses_drafts)
     result = await call.run(functools.partial(function, *args, **kwargs))
     # The first attempt gets the result in the form in which later ones will.
     return values.decode(result.text) if result else None
+
+
+def _take_option(name: str, default: bool, function: Callable[..., Any], kwargs: Json) -> bool:
+    """A function that accepts the keyword still gets it."""
+    return bool(kwargs.pop(name)) if name in kwargs and not takes_keyword(function, name) else default
 
 
 async def call_step(
@@ -81,6 +87,7 @@ class _StepCall:
     _call: Begin
     _encode: Callable[[Any], str]
     _no_effect: Callable[[BaseException], bool] | None = None
+    _uses_drafts: bool = True
     _may_be_open: bool = False
     _has_started: bool = False
     _had_no_effect: bool = False
@@ -199,6 +206,7 @@ class _StepCall:
 
     async def _execute(self, step: Step, function: Callable[[], Any]) -> None:
         session = self._session
+        step.uses_drafts = self._uses_drafts
         await self._job.refusals.replay(session, self._name)
         if not (self._call.tool or OBSERVER.get()):
             step.reads = self._job.reads.start(self._call, step.entry)

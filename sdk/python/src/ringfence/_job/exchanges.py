@@ -20,13 +20,17 @@ from .._lease.step_context import refuse, refuse_unnamed, unnamed
 from .._request.bodies import is_repeatable
 from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
 from .._request.header_budget import fit_headers
+from .._request.lost_responses import LOST_STATUSES
 from .._request.redirects import trace_of
 from .._request.responses import (
+    code_of,
+    created_in,
     deciding_response,
     evidence_in,
     field_of,
     guard_of,
     is_gateway_read,
+    is_replay,
     is_success,
 )
 from .._transport.operations import find
@@ -48,6 +52,7 @@ from .job import StrictJob
 from .lookup import origin_of
 from .observer import OBSERVER, Resend, note_read
 from .records import Entry, Finding, FindingKind, Outcome, Write
+from .responses import stored_outcomes
 from .step import UNRECORDED, Send, Step, stale_condition
 
 # Marks the key of an httpx request as the SDK's, in case the caller sends that object again.
@@ -56,8 +61,6 @@ _MAX_DETAIL_CHARS = 1000
 # httpx counts resends as redirects, of which it allows 20.
 _MAX_APPROVAL_ROUNDS = 8
 MAX_RESENDS = 3
-# A proxy gives these in place of a response that it has lost.
-_LOST_STATUSES = (502, 503, 504)
 _OWN_HANDLING = "To get the guard's 409 instead, pass `request_approval=False` to `GuardAuth`"
 # No step adopts a write whose key starts with this.
 _UNNAMED = "unnamed."
@@ -170,6 +173,8 @@ class _RecordedExchange(JobExchange):
         self._refusal = None
         self._is_announced = False
         """Whether the next send of a prepared request is already recorded."""
+        self._unstored: Any = None
+        """The guard's response that the key has succeeded, if it cannot replay that success."""
 
     def expect_resend(self) -> None:
         super().expect_resend()
@@ -234,11 +239,21 @@ class _RecordedExchange(JobExchange):
             f"an earlier request for {entry.name or entry.key!r} has taken effect in place of "
             f"{self._target}; catch AlreadyWritten around the request, and continue {remedy}"
         )
-        error.response = (await self._job.responses(self._session, [entry])).get(entry.number)
-        if self.reads and error.response:
-            self.reads.note_changes(error.response)
+        stored = (await stored_outcomes(self._session, self._job.routing, [entry])).get(entry.number)
+        error.response = stored.response if stored and stored.has_body else None
+        if (earlier := stored.response if stored else self._unstored) is not None:
+            error.created = created_in(earlier)
+            if self.reads:
+                self.reads.note_changes(earlier)
+                self.reads.note_own_copy(earlier)
         error.key = entry.key
         return error
+
+    def _note_earlier_copy(self, response: Any) -> None:
+        if is_success(response) and is_replay(response) and self.reads:
+            self.reads.note_own_copy(response)
+        elif code_of(response) == "answer_too_large":
+            self._unstored = response
 
 
 class ResumedExchange(_RecordedExchange):
@@ -282,6 +297,7 @@ class ResumedExchange(_RecordedExchange):
 
     async def receive(self, request: Any, response: Any) -> bool:
         if self._is_gateway or request.method != self._request.method:
+            self._raise_if_written(request, response)
             return await super().receive(request, response)
 
         response = deciding_response(request, response)
@@ -289,6 +305,7 @@ class ResumedExchange(_RecordedExchange):
             await self._read(response)
         if self._add_positions(request, response):
             return True
+        self._note_earlier_copy(response)
         if kind := evidence_in(response):
             finding = self._finding_in(response, kind)
             await self._correct_route(finding)
@@ -464,8 +481,9 @@ class StepExchange(_RecordedExchange):
             await self._prepare_resend(request, response, send)
             return True
 
+        self._note_earlier_copy(response)
         send.response, send.is_rejected = response, kind in ("rejected", "spent")
-        send.stale_condition = stale_condition(request, response)
+        send.stale_condition = stale_condition(request, response, is_invoked=bool(self.invoked))
         self._job.debug(
             "write %d got the status %d (%s)", self._entry.number, response.status_code, kind or "unknown"
         )
@@ -477,7 +495,7 @@ class StepExchange(_RecordedExchange):
         if is_success(response):
             return False
 
-        if self._resends_left and response.status_code in _LOST_STATUSES:
+        if self._resends_left and response.status_code in LOST_STATUSES:
             self._resends_left -= 1
             await self._session.io.sleep(RETRY_S)
         elif await self._is_key_spent(response, kind) and not self._has_new_key:

@@ -16,9 +16,8 @@ from .._common.time import now
 from .._keys.route import Parts, RoutingNames, parts_of
 from .._lease.freeze import wait_while_frozen
 from .._lease.lease import RETRY_S, LeaseState
-from .._request.responses import field_of, guard_of
+from .._request.responses import field_of, guard_of, is_http_error
 from .._transport.session import TLS_FAILURE, Session
-from .._values.hints import lineage
 from ..errors import InvalidRequest, Unavailable
 
 PATIENCE_S = 3
@@ -179,10 +178,6 @@ def _options(http: Any) -> dict[str, Any]:
 
 def _is_async(http: Any) -> bool:
     return inspect.iscoroutinefunction(http.request)
-
-
-def is_http_error(error: BaseException) -> bool:
-    return isinstance(error, OSError) or any(name.endswith(".HTTPError") for name in lineage(type(error)))
 
 
 def _is_lookup(response: Any) -> bool:

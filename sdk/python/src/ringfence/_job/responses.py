@@ -2,6 +2,7 @@
 
 import base64
 from contextlib import suppress
+from typing import NamedTuple
 
 import httpx
 
@@ -12,23 +13,33 @@ from .records import Entry
 from .routing import Routing
 
 
+class Stored(NamedTuple):
+    response: httpx.Response
+    has_body: bool
+    """If not, a guard has kept only its own headers."""
+
+
 async def stored_responses(
     session: Session, routing: Routing, entries: list[Entry]
 ) -> dict[int, httpx.Response]:
     """Return the responses that are still available, by the entry's number."""
+    stored = await stored_outcomes(session, routing, entries)
+    return {number: each.response for number, each in stored.items() if each.has_body}
+
+
+async def stored_outcomes(session: Session, routing: Routing, entries: list[Entry]) -> dict[int, Stored]:
     responses = {}
     for entry, record, *_ in await routing.find(session, entries, responses=True):
-        if record and record.status and record.body is not None:
+        if record:
             headers = [(name, value) for name, value in record.headers or ()]
-            responses[entry.number] = response_of(
-                entry, record.status, headers, base64.b64decode(record.body)
-            )
+            response = response_of(entry, record.status or 200, headers, base64.b64decode(record.body or ""))
+            responses[entry.number] = Stored(response, bool(record.status) and record.body is not None)
 
     for entry in (each for each in entries if each.operation):
         with suppress(NotFound, Gone, Forbidden):
             operation = await session.get(f"/v1/operations/{entry.operation}")
-            if response := _gateway_response(entry, operation.get("result") or {}):
-                responses[entry.number] = response
+            if result := _gateway_response(entry, operation.get("result") or {}):
+                responses[entry.number] = Stored(result, has_body=True)
     return responses
 
 

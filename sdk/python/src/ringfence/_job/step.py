@@ -1,6 +1,7 @@
 """The one write of a running step, and what its requests have shown so far."""
 
 import hashlib
+import re
 import threading
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
@@ -45,11 +46,14 @@ class Send:
         self.is_in_flight = lambda: False
 
 
-def stale_condition(request: Any, response: Any) -> str | None:
+def stale_condition(request: Any, response: Any, is_invoked: bool = False) -> str | None:
     if response.status_code != 412 and response.headers.get("Ringfence-Error") != "stale_version":
         return None
     condition = str(request.headers.get("If-Match") or request.headers.get("Ringfence-If-Version", ""))
     condition += str(request.headers.get(READ_POSITION, ""))
+    if is_invoked:
+        # Each invocation's new ID would keep the cluster from seeing that every attempt is rejected alike.
+        condition = re.sub(r",writer=\w+$", "", condition)
     is_short = len(condition.encode()) <= _MAX_CONDITION_BYTES
     return condition if is_short else hashlib.sha256(condition.encode()).hexdigest()
 
@@ -60,6 +64,8 @@ class Step:
         self.is_running = True
         self.has_made_request = False
         self.has_written = False
+        self.uses_drafts = True
+        self._has_withdrawn_write = False
         self.refusal: Error | None = None
         self.sends: dict[Hashable, Send] = {}
         """The latest send of each request, in the order of sending."""
@@ -79,7 +85,8 @@ class Step:
     def is_unconfirmed(self) -> bool:
         # An unguarded tool is unknown without a target, until its own return confirms it.
         is_unknown = self.entry.outcome == "unknown" and self.entry.target
-        return not self.has_written and bool(self.sends or self.refusal or is_unknown)
+        has_sends = self.sends and not self._has_withdrawn_write
+        return not self.has_written and bool(has_sends or self.refusal or is_unknown)
 
     def admit(self, target: str, identity: Hashable) -> Send:
         """Let a request be the step's write, or raise why it cannot be."""
@@ -97,6 +104,7 @@ class Step:
                 if send.may_take_effect and send.target != target:
                     raise self.unknown(f"{target} was not sent, because {send.target}")
 
+            self._has_withdrawn_write = False
             earlier = self.sends.pop(identity, None)
             send = self.sends[identity] = Send(target, bool(earlier and earlier.may_take_effect))
             return send
@@ -105,6 +113,11 @@ class Step:
         if self.finding:
             await self.job.report(session, [self.finding])
             self.finding = None
+
+    async def withdraw_write(self, session: Session) -> None:
+        """Let the step finish without its rejected write, unless a copy of that can still take effect."""
+        if self.sends:
+            self._has_withdrawn_write = (await self.settle(session)).is_unwritten
 
     async def note_failure(self, session: Session) -> None:
         """Record where a write of unknown outcome has gone, while this attempt still has its credential."""

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from .._common.types import present
 from .._request.actions import Event
+from .._request.invocation_reads import Draft
 from .._request.position_header import PositionHeader
 from .._request.reads import RunReads, StepReads, location_of, reads_of
 from .._request.remembered import ALL_WRITES, direct_reads, header_of, url_of
@@ -58,6 +59,11 @@ class JobReads:
         self._stale: dict[str | None, int] = {}
         """The numbers of the steps that have ended with a 412."""
         self._is_loaded = self._has_fixed_draft = False
+        self._drafts: dict[str, Draft] = {}
+        """The positions of the steps that have returned a value without a write, by name."""
+
+    def drafts(self) -> list[Draft]:
+        return list(self._drafts.copy().values())
 
     @property
     def _run(self) -> RunReads:
@@ -113,9 +119,12 @@ class JobReads:
     def note_result(self, begin: Begin, result: "StepResult") -> None:
         if result.is_replay:
             self._replay_requests(result)
+        self._drafts.pop(begin.step, None)
         if result.text in _EMPTY_RESULTS:
             return
         saved = saved_in(result.read_positions)
+        if result.entry.is_unwritten and not begin.tool:
+            self._drafts[begin.step] = saved
         self._has_fixed_draft |= saved != {} and result.entry.is_unwritten and not begin.rerunnable
         if result.is_replay:
             with self._run.lock:

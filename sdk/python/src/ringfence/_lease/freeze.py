@@ -3,6 +3,7 @@
 import base64
 import json
 from dataclasses import replace
+from typing import Any
 
 from .._common.log import log
 from .._common.time import now
@@ -15,14 +16,21 @@ _MAX_RENEWAL_WAIT_S = 5
 _CHECK_S = 0.02
 
 
-def freeze_of(grant: str) -> str | None:
-    """Return the reason for the freeze during which a grant was signed."""
+def _claim_of(grant: str, name: str) -> Any:
     try:
-        claims = json.loads(base64.urlsafe_b64decode(grant.split(".")[1] + "=="))
-        reason: str | None = claims.get("frozen")
+        return json.loads(base64.urlsafe_b64decode(grant.split(".")[1] + "==")).get(name)
     except (ValueError, IndexError, AttributeError):
         return None
+
+
+def freeze_of(grant: str) -> str | None:
+    """Return the reason for the freeze during which a grant was signed."""
+    reason: str | None = _claim_of(grant, "frozen")
     return reason
+
+
+def has_freeze_between(earlier_grant: str, later_grant: str) -> bool:
+    return bool(_claim_of(earlier_grant, "last_freeze") != _claim_of(later_grant, "last_freeze"))
 
 
 def _freeze_reason(hold: Hold) -> str | None:

@@ -10,6 +10,7 @@ from ..errors import Error, InvalidRequest, LeaseLost
 from . import process_exit
 from .evidence import count_write
 from .hold import Hold
+from .invocation_context import refuse_in_invocation
 from .keeper import loss_reason
 from .limits import Limits
 from .polls import warn_if_abandoned, warn_of_missed_turn
@@ -79,6 +80,7 @@ class LeaseState:
 
     def note_manual_write(self) -> None:
         """Note a write that no adapter follows, and whose outcome the SDK therefore never learns."""
+        refuse_in_invocation("`headers()`", "send the write with `auth=GuardAuth(lease)`")
         if self.run.job or current_step():
             refuse_unnamed(self.run, unnamed("its history would miss a write that uses `headers()`"))
         count_write(self.run.writes)

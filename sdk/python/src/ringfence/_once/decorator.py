@@ -16,6 +16,7 @@ from .._common.io import plain_result
 from .._common.time import Duration, millis, seconds
 from .._common.types import Approval, Json, present
 from .._job.takeover import current_takeover
+from .._lease.invocation_context import refuse_in_invocation
 from .._lease.step_context import refuse_unnamed, step_of, unnamed
 from .._values.hints import is_record
 from .._values.signature import Signature
@@ -180,6 +181,7 @@ class RunsOnce(ABC):
 
 
 async def _execute(owner: Owner, intent: Intent) -> Any:
+    refuse_in_invocation("a run-once function", "call it before or afterwards")
     step, job = step_of(owner.run), owner.run and owner.run.job
     if job and not (step or job.is_resumed):
         refuse_unnamed(owner.run, unnamed("this run-once function was not called"))

@@ -16,11 +16,24 @@ from .._keys.write_keys import Identity, Outcome, Write, WriteKeys
 from .._lease.evidence import Writes, count_write
 from .._lease.lease import LeaseState
 from .._transport.session import key_header, new_key
+from ..errors import AlreadyWritten
 from .attempt import CURRENT
 from .bodies import body_digest
-from .grants import MAX_RENEWALS, may_need_renewal, renew_grant
+from .grants import GrantRenewals
+from .invocation import InvokedWrite
 from .reads import WriteReads
-from .responses import deciding_response, evidence_in, field_of, is_gateway_read
+from .responses import (
+    READ_POSITION,
+    code_of,
+    created_in,
+    deciding_response,
+    evidence_in,
+    field_of,
+    is_gateway_read,
+    is_only_copy_busy,
+    is_replay,
+    is_success,
+)
 
 KEY = "Idempotency-Key"
 READS = ("GET", "HEAD", "OPTIONS")
@@ -80,6 +93,10 @@ class Exchange:
         """The lease whose grant the request has."""
         self.rejections: list[Any] | None = None
         """For a run-once function, collects the response if the write had no effect."""
+        self.invoked: InvokedWrite | None = None
+        """Set if the request is the write of a function of `retry_on_conflict`."""
+        self.waits_itself = False
+        """Whether the `auth=` resends the request while its operation is in progress."""
 
     def count_in(self, *counters: Writes | None) -> None:
         """Count the request as a possible effect of the running run-once function, until it is rejected."""
@@ -94,7 +111,38 @@ class Exchange:
 
     async def receive(self, request: Any, response: Any) -> bool:
         """Record a response for a job. Return whether the request must be resent."""
-        return self._add_positions(request, response)
+        if self._add_positions(request, response):
+            return True
+        self._note_first_creation(request, response)
+        self._raise_if_written(request, response)
+        return False
+
+    def _note_first_creation(self, request: Any, response: Any) -> None:
+        """The lost copy of a write without positions has got a writer ID that no other task has."""
+        is_resend = (self._write and self._write.is_retry) or (self.invoked and self.invoked.is_lost)
+        if (
+            self.reads
+            and is_resend
+            and READ_POSITION not in request.headers
+            and evidence_in(response) == "done"
+        ):
+            self.reads.note_own_copy(response)
+
+    def _raise_if_written(self, request: Any, response: Any) -> None:
+        """A function of `retry_on_conflict` would take the error about its own lost copy for a failure."""
+        write = self.invoked
+        if not write or is_success(response) or evidence_in(response) != "done":
+            return
+        if write.is_lost or write.invocation.lost or code_of(response) == "answer_too_large":
+            self.settle(response)
+            error = AlreadyWritten(
+                f"an earlier request has taken effect in place of {write}, and its response is not "
+                "available; catch AlreadyWritten, and read the resources that it has `created` or changed"
+            )
+            error.key, error.created = key_of(request), created_in(response)
+            if self.reads:
+                self.reads.note_changes(response)
+            raise error
 
     def _add_positions(self, request: Any, response: Any) -> bool:
         """Return whether the guard has asked for a direct read, which the request now has."""
@@ -119,6 +167,8 @@ class Exchange:
                 self._write, is_immediate_retry = self._keys.begin(identity, self._context)
             request.headers.update(key_header(self._write.key if self._write else new_key()))
 
+        if self.invoked and KEY in request.headers:
+            self.invoked.key = key_of(request)
         self._overtakes = is_write(request) and not is_immediate_retry
         self._overtake()
 
@@ -136,6 +186,8 @@ class Exchange:
     def _note_flight(self, is_in_progress: Callable[[], bool]) -> None:
         if self.reads:
             self.reads.flight.is_in_progress = is_in_progress
+        if self.invoked:
+            self.invoked.is_in_progress = is_in_progress
 
     def __enter__(self) -> None:
         self._note_flight(lambda: True)
@@ -149,6 +201,7 @@ class Exchange:
         self._note_flight(lambda: False)
         # The response to a GET that follows a redirect says nothing about the write.
         if response.request.method == self._method:
+            self._settle_invoked(response)
             is_rejected = _is_rejection(response)
             if self.rejections is not None and (is_rejected or evidence_in(response) == "spent"):
                 self.rejections.append(response)
@@ -163,6 +216,12 @@ class Exchange:
         if self._outcome is Outcome.RECORDED and hasattr(response, "iter_raw") and not response.is_closed:
             _on_truncation(response, lambda: self._report(Outcome.UNKNOWN))
 
+    def _settle_invoked(self, response: Any) -> None:
+        if write := self.invoked:
+            write.is_sent, write.response = True, response
+            if self._is_gateway and is_gateway_read(response):
+                write.invocation.note_read_by_post(write)
+
     def _report(self, outcome: Outcome) -> None:
         self._outcome = outcome
         if self._write:
@@ -172,6 +231,9 @@ class Exchange:
         """Add the key to a request of requests. `settle_prepared` must be its last response hook."""
         try:
             block(self.start(request))
+        except BaseException:
+            self._note_flight(lambda: False)
+            raise
         finally:
             # A retry that fails before it is sent, as in a TLS handshake, must leave its key to the next one.
             if self._write and self._write.is_retry:
@@ -190,6 +252,8 @@ class Exchange:
             self.count_in(*self._counters)
             self._overtaken = []
         self._was_sent = True
+        if self.invoked:
+            self.invoked.is_sent = True
 
         self._overtake()
         has_ended = watch_send()
@@ -263,11 +327,10 @@ def exchange_of(prepared: Any) -> Exchange | None:
 
 def resend_prepared(response: Any, **options: Any) -> Any:
     request, exchange = response.request, exchange_of(response.request)
-    renewals = 0
+    renewals = GrantRenewals()
     while exchange:
-        lease = exchange.lease if renewals < MAX_RENEWALS and may_need_renewal(request, response) else None
-        if lease and block(renew_grant(lease, response.request, response)):
-            renewals += 1
+        lease = exchange.lease if renewals.may_renew(request, response) else None
+        if lease and block(renewals.renew(lease, response.request, response)):
             exchange.expect_resend()
         elif not block(exchange.receive(request, response)):
             break
@@ -296,6 +359,8 @@ def identity_of(request: Any, names: RoutingNames | None) -> Identity:
 
 
 def _is_rejection(response: Any) -> bool:
+    if is_only_copy_busy(response):
+        return True
     is_rejected = 400 <= response.status_code < 500 and evidence_in(response) == "rejected"
     # An SSH command that has failed may have done part of its work.
     return is_rejected and field_of(response, "exit_status") is None
@@ -303,15 +368,16 @@ def _is_rejection(response: Any) -> bool:
 
 def _outcome(response: Any, is_retry: bool) -> Outcome:
     status, state, code = response.status_code, response.headers.get("Ringfence-State"), _code(response)
-    is_replay = response.headers.get("Idempotency-Replayed") == "true"
     if code == "approval_pending":
         return Outcome.PENDING
     if state == "unknown" or code in UNDECIDED:
         return Outcome.UNKNOWN
     if code == "fingerprint_conflict":
         return Outcome.CONFLICT
-    if state in ("succeeded", "failed") or code == "key_retired" or is_replay:
+    if state in ("succeeded", "failed") or code == "key_retired" or is_replay(response):
         return Outcome.RECORDED
+    if is_only_copy_busy(response) and not is_retry:
+        return Outcome.REJECTED
     if status >= 500 or status in (408, *RESENT) or (is_retry and status in NOT_ADMITTED):
         return Outcome.UNKNOWN
     return Outcome.RECORDED if status < 400 else Outcome.REJECTED

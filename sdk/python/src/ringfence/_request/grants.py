@@ -10,14 +10,18 @@ from typing import Any
 
 from .._common.dual import block
 from .._common.io import has_running_loop
-from .._lease.freeze import freeze_of, replace_grant, wait_while_frozen
+from .._lease.freeze import freeze_of, has_freeze_between, replace_grant, wait_while_frozen
 from .._lease.lease import LeaseState
+from .backoff import pause
 from .bodies import is_repeatable
 from .responses import field_of
 
 GRANT = "Ringfence-Grant"
 # A renewal that is already in progress can bring another outdated grant.
-MAX_RENEWALS = 3
+_MAX_RENEWALS = 3
+# httpx counts resends as redirects, of which it allows 20.
+_MAX_RESENDS = 15
+_MAX_DELAY_S = 10
 
 
 def may_need_renewal(request: Any, response: Any) -> bool:
@@ -41,10 +45,38 @@ async def renew_grant(lease: LeaseState, request: Any, response: Any, blocking: 
         return False
 
     hold, rejected = lease.hold, request.headers[GRANT]
-    await replace_grant(lease, rejected, blocking)
+    outdated, delay_ms = rejected, field_of(response, "retry_after_ms")
+    if isinstance(delay_ms, int) and delay_ms > 0 and is_repeatable(request):
+        # After a restart of its database, a guard also rejects the grants that are signed during this time.
+        await pause(lease, min(delay_ms / 1000, _MAX_DELAY_S), blocking)
+        outdated = hold.grant
+    await replace_grant(lease, outdated, blocking)
     await wait_while_frozen(lease, blocking)
     request.headers[GRANT] = hold.grant
     return hold.grant != rejected and not hold.reason and is_repeatable(request)
+
+
+class GrantRenewals:
+    """The renewals that one write has asked for."""
+
+    def __init__(self) -> None:
+        self._renewals = self._resends = 0
+
+    def may_renew(self, request: Any, response: Any) -> bool:
+        """Return whether to read the response, and pass it to `renew`."""
+        is_within_limits = self._renewals < _MAX_RENEWALS and self._resends < _MAX_RESENDS
+        return is_within_limits and may_need_renewal(request, response)
+
+    async def renew(self, lease: LeaseState, request: Any, response: Any, blocking: bool = True) -> bool:
+        """Return whether the request has a newer grant, and can be resent."""
+        rejected = request.headers[GRANT]
+        if not await renew_grant(lease, request, response, blocking):
+            return False
+
+        self._resends += 1
+        # Each new freeze outdates the grant again, which does not show that renewals are of no use.
+        self._renewals = 0 if has_freeze_between(rejected, request.headers[GRANT]) else self._renewals + 1
+        return True
 
 
 def with_renewals(flow: Generator[Any, Any, None], lease: LeaseState) -> Generator[Any, Any, None]:
@@ -58,11 +90,10 @@ def with_renewals(flow: Generator[Any, Any, None], lease: LeaseState) -> Generat
                 return
 
             response = yield request
-            for _ in range(MAX_RENEWALS):
-                if not may_need_renewal(request, response):
-                    break
+            renewals = GrantRenewals()
+            while renewals.may_renew(request, response):
                 response.read()
-                if not block(renew_grant(lease, request, response)):
+                if not block(renewals.renew(lease, request, response)):
                     break
                 response = yield request
 
@@ -78,10 +109,9 @@ async def async_with_renewals(flow: AsyncGenerator[Any, Any], lease: LeaseState)
                 return
 
             response = yield request
-            for _ in range(MAX_RENEWALS):
-                if not may_need_renewal(request, response):
-                    break
+            renewals = GrantRenewals()
+            while renewals.may_renew(request, response):
                 await response.aread()
-                if not await renew_grant(lease, request, response, blocking=not has_running_loop()):
+                if not await renewals.renew(lease, request, response, blocking=not has_running_loop()):
                     break
                 response = yield request

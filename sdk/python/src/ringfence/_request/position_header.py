@@ -22,6 +22,7 @@ MAX_GENERAL = 16
 _MAX_OUTDATED_BYTES = 2048
 FOREIGN = f"{'0' * 20}.{'0' * 13}"
 """A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write."""
+CHECKED = "reads=checked"
 
 _ITEM = re.compile(
     r"(?:([\w.:@+~/-]+)(?:;(\d{1,19}))?=)?([0-9a-f]{20}\.[0-9a-f]{13}(?:-[0-9a-f]{1,8}){0,8})", re.ASCII
@@ -72,6 +73,10 @@ class PositionHeader:
     """The versions that those direct reads have seen. A resource that still has one does not conflict."""
     outdated: Sequence[str] = ()
     """The resources of which the writer has no current copy, because of its own changes, oldest first."""
+    bodies: Mapping[str, str] = field(default_factory=dict)
+    """For direct reads that are newer than the request's body, the position on which that is based."""
+    is_checked: bool = False
+    """Whether a change of any directly read resource is a conflict, even if the write leaves it alone."""
 
     @classmethod
     def parse(cls, text: str) -> "PositionHeader":
@@ -97,6 +102,10 @@ class PositionHeader:
     @property
     def positions(self) -> list[str]:
         return [*self.general, *self.direct.values()]
+
+    @property
+    def has_room_for_reads(self) -> bool:
+        return len(PositionHeader.parse(str(self)).direct) == len(self.direct)
 
     def limited_to(self, other: "PositionHeader") -> "PositionHeader":
         """Return a header that is no newer than either for any resource. An empty one stays empty."""
@@ -124,7 +133,8 @@ class PositionHeader:
 
         direct = list(self.direct.items())[-MAX_DIRECT_READS:]
         reads = [f"{name}={each}" for name, each in direct]
-        writer = [f"writer={self.writer}"] if self.writer else []
+        bodies = [f"{name};body={self.bodies[name]}" for name, _ in direct if name in self.bodies]
+        last = [*([CHECKED] if self.is_checked else []), *([f"writer={self.writer}"] if self.writer else [])]
 
         # No resource has the version 0.
         outdated = [f"{name};0={FOREIGN}" for name in self.outdated[-MAX_DIRECT_READS:]]
@@ -132,7 +142,9 @@ class PositionHeader:
             del outdated[0]
 
         # A resource whose read is dropped gets the general positions, which are older.
-        while (size := len(",".join([*general, *outdated, *reads, *writer]))) > MAX_BYTES:
+        while (size := len(",".join([*general, *outdated, *reads, *bodies, *last]))) > MAX_BYTES:
+            if direct[0][0] in self.bodies:
+                del bodies[0]
             del reads[0], direct[0]
 
         versions: list[str] = []
@@ -143,7 +155,16 @@ class PositionHeader:
                 if size > (MAX_BYTES_WITH_KEPT_VERSIONS if len(versions) < KEPT_VERSIONS else MAX_BYTES):
                     break
                 versions.insert(0, item)
-        return ",".join([*general, *versions, *outdated, *reads, *writer])
+        return ",".join([*general, *versions, *outdated, *reads, *bodies, *last])
+
+
+def is_body_item(item: str) -> bool:
+    return ";body=" in item
+
+
+def for_approval(text: str) -> str:
+    """Drop the items that describe one request, because a later one with other items uses the approval."""
+    return ",".join(item for item in text.split(",") if item.strip() != CHECKED and not is_body_item(item))
 
 
 def shorten_joined(text: str) -> str:

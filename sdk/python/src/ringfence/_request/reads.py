@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 from weakref import WeakKeyDictionary
@@ -16,25 +16,44 @@ from .._lease.step_context import current_step
 from ..errors import InvalidRequest
 from .actions import Event
 from .bodies import body_digest
-from .header_budget import fit_headers
+from .header_budget import fit_headers, refuse_excess_reads
+from .invocation import Invocation, InvokedWrite
 from .position_header import PositionHeader, shorten_joined
 from .relay import Relay, tick
-from .remembered import ALL_WRITES, PendingWrite, Reader, RememberedReads, Renewals, direct_reads, url_of
-from .responses import READ_POSITION, changes_in, extend_detail, field_of, is_success, resources_to_read
+from .remembered import (
+    ALL_WRITES,
+    COMPARED_METHODS,
+    PendingWrite,
+    Reader,
+    RememberedReads,
+    Renewals,
+    direct_reads,
+    url_of,
+)
+from .responses import (
+    READ_POSITION,
+    changes_in,
+    extend_detail,
+    field_of,
+    is_replay,
+    is_success,
+    resources_to_read,
+)
 
 _OWN_CONDITIONS = (READ_POSITION, "If-Match", "If-None-Match", "Ringfence-If-Version")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 _RUNS: WeakKeyDictionary[RunState, "RunReads"] = WeakKeyDictionary()
 # A task can leave the reads after its 412 to child tasks, which inherit this.
 _REJECTED: ContextVar[tuple["RunReads", Reader] | None] = ContextVar("ringfence_rejected", default=None)
-_OLD_BODY = (
-    "this body was first sent before that read, so the read does not count for it; build the body from the "
-    "new read, or if you have decided on the same one, send that read's ETag in `If-Match`"
-)
+_USE_RETRY = "make the reads and the write in a function, and pass that to `lease.retry_on_conflict`"
 _UNCOUNTED_READ = (
-    "the run has read the resource again, but that counts only for the same method and URL, and not for "
-    "another task; give each task one `GuardAuth(lease, rereads=[])` for all its calls, and if the URL "
-    "changes, pass the IDs from `resources_to_read` as `rereads`"
+    "the run has read the resource again, but that cannot resolve this conflict, because it counts only for "
+    f"the same method and URL, and not for another task; {_USE_RETRY}, or give each task one "
+    "`GuardAuth(lease, rereads=[])` for all its calls"
+)
+_INDIRECT_READ = (
+    "the run has read again, but a list, a search or a query cannot resolve this conflict, unless it is in a "
+    f"function that is retried as a whole; {_USE_RETRY}"
 )
 
 
@@ -101,6 +120,10 @@ class RunReads:
         self._readers: WeakKeyDictionary[object, Reader] = WeakKeyDictionary()
         self._conflicts: dict[str, bool] = {}
         """The resources that a 412 has named since the last success, each with whether it was read since."""
+        self._has_indirect_read = False
+        """Whether a read since the last 412 has shown no resource directly."""
+        self.invocations: set[Invocation] = set()
+        """The running functions of `retry_on_conflict`."""
 
     def step(self) -> StepReads | None:
         step = current_step()
@@ -113,14 +136,28 @@ class RunReads:
     def is_first_request(self) -> bool:
         return not self.step() and _task_or_thread() not in self._readers
 
-    def note_read(self, response: Any, rereader: Reader | None, began: int) -> None:
+    def note_read(
+        self, response: Any, rereader: Reader | None, began: int, invocation: Invocation | None = None
+    ) -> None:
         read = _positions_in(response)
+        if invocation:
+            invocation.has_read = True
         if not read.positions:
             return
         direct, step, rejected = direct_reads(read), self.step(), _REJECTED.get()
         location = location_of(response.request.url)
         with self.lock:
             self.remembered.note_read(*location, read)
+            if invocation:
+                invocation.reads.note(read, began, tick())
+                return
+
+            # A thread that such a function has started without its context looks like any other.
+            for each in self.invocations:
+                if each.began < began and each.thread != threading.get_ident():
+                    each.reads.note(read, began, tick(), is_own=False)
+
+            self._has_indirect_read |= not direct
             self._conflicts |= dict.fromkeys(direct.keys() & self._conflicts.keys(), True)
             if step and step.redone_for:
                 step.reader.expect(step.redone_for, direct.keys() - step.renewed.get(step.redone_for, {}))
@@ -139,12 +176,22 @@ class RunReads:
                     self.relay.reader.use_up(target)
             self.relay.note_read(direct, began)
 
-    def note_conflict(self, write: PendingWrite, resources: list[str]) -> bool:
-        """Return whether a new read has not counted, so that a retry loop would never finish."""
+    def note_conflict(self, write: PendingWrite, resources: list[str]) -> str | None:
+        """Return the remedy if a new read has not counted, so that a retry loop would never finish."""
         unrenewed = (name for name in resources if write.sent.direct.get(name) in (None, *write.sent.general))
-        was_read = any(self._conflicts.get(name) for name in unrenewed)
+        recurring = [self._conflicts[name] for name in unrenewed if name in self._conflicts]
+        has_indirect_read, self._has_indirect_read = self._has_indirect_read, False
         self._conflicts |= dict.fromkeys(resources, False)
-        return was_read
+        if any(recurring):
+            return _UNCOUNTED_READ
+        return _INDIRECT_READ if recurring and has_indirect_read else None
+
+    def note_own_copy(self, origin: str, reader: Reader, received: PositionHeader) -> None:
+        # Two tasks with one ID would not conflict with each other.
+        is_taken = any(
+            each.writer == received.writer for each in self._readers.values() if each is not reader
+        )
+        self.remembered.note_own_copy(origin, reader, replace(received, writer="") if is_taken else received)
 
     def note_success(self, write: PendingWrite, received: PositionHeader, is_replay: bool) -> None:
         self.remembered.note_success(write, received, is_replay)
@@ -168,29 +215,42 @@ class RunReads:
 
     def gives_positions(self, request: Any) -> bool:
         """Return whether a write gets positions, for which its body must be repeatable."""
-        return self.remembered.knows(location_of(request.url)[0]) and not _has_own_condition(request)
+        return self.remembered.knows(location_of(request.url)[0]) and not has_own_condition(request)
 
 
-def _has_own_condition(request: Any) -> bool:
+def has_own_condition(request: Any) -> bool:
     return any(name in request.headers for name in _OWN_CONDITIONS)
 
 
 class WriteReads:
     """Gives one write its positions, and takes note of its responses."""
 
-    def __init__(self, reads: RunReads, request: Any, rereader: Reader | None, has_kept_body: bool) -> None:
+    def __init__(
+        self,
+        reads: RunReads,
+        request: Any,
+        rereader: Reader | None,
+        has_kept_body: bool,
+        invocation: Invocation | None = None,
+        invoked: InvokedWrite | None = None,
+    ) -> None:
         self._reads, self._rereader, self._began = reads, rereader, tick()
+        self._invocation, self._invoked = invocation, invoked
+        self._is_separate_writer = False
+        """Whether the write's ID must not become that of its task."""
         self._origin, path = location_of(request.url)
         self._url, self._is_put = url_of(self._origin, path), request.method == "PUT"
         self._write: PendingWrite | None = None
         self.flight = Flight()
-        is_compared = self._is_put and has_kept_body
+        is_compared = request.method in COMPARED_METHODS and has_kept_body and not invocation
         digest = f"{urlsplit(str(request.url)).query} {body_digest(request)}" if is_compared else ""
 
         with reads.lock:
             self._is_relayed = not rereader and reads.is_first_request()
-            self._reader = rereader or reads.reader()
-            if _has_own_condition(request):
+            self._reader = rereader or (invocation.reader if invocation else reads.reader())
+            if invocation:
+                self._add_invocation_positions(request, invocation)
+            if invocation or has_own_condition(request):
                 self._reader.actions.note_write(self._url)
             else:
                 if rereader:
@@ -206,7 +266,23 @@ class WriteReads:
                     step.target if step else "",
                     reads.relay.lender(target, own) if self._is_relayed else None,
                 )
+                self._is_separate_writer = self._write.is_new_writer
         self._set_header(request)
+
+    def _add_invocation_positions(self, request: Any, invocation: Invocation) -> None:
+        service = self._reads.remembered.oldest_at(self._origin)
+        # After a first creation, the task has no older copy with which it could undo the write.
+        self._is_separate_writer = bool(service)
+        if has_own_condition(request):
+            return
+
+        header, finality = invocation.reads.header(service, invocation.drafts or [], invocation.writer)
+        if self._invoked:
+            self._invoked.finality = finality
+        if header.is_checked and not header.has_room_for_reads:
+            refuse_excess_reads()
+        if text := str(header):
+            request.headers[READ_POSITION] = text
 
     def _set_header(self, request: Any) -> None:
         own = request.headers.get(READ_POSITION)
@@ -221,22 +297,32 @@ class WriteReads:
         reads, received = self._reads, _positions_in(response)
         # Only a guarded write has a writer, so this was a read by POST.
         if received.positions and not received.writer:
-            reads.note_read(response, self._rereader, self._began)
+            reads.note_read(response, self._rereader, self._began, self._invocation)
+            if self._invocation:
+                self._invocation.note_read_by_post(self._invoked)
         elif is_success(response):
-            is_replay = response.headers.get("Idempotency-Replayed") == "true"
+            was_replayed = is_replay(response)
             with reads.lock:
                 reads.relay.note_write(
                     filter(None, [response.headers.get("Ringfence-Resource")]), self._began
                 )
                 if self._write:
-                    reads.note_success(self._write, received, is_replay)
+                    reads.note_success(self._write, received, was_replayed)
                 else:
-                    sent = _positions_in(request)
-                    reads.remembered.note_written(self._origin, self._reader, sent, received, is_replay)
-                self.note_changes(response, is_save=self._is_put and not is_replay)
+                    sent, is_anothers = _positions_in(request), was_replayed or self._is_separate_writer
+                    reads.remembered.note_written(self._origin, self._reader, sent, received, is_anothers)
+                self.note_changes(response, is_save=self._is_put and not (was_replayed or self._invocation))
         elif self._write and response.status_code in (412, 428):
             return self._note_rejection(self._write, request, response)
         return False
+
+    def note_own_copy(self, response: Any) -> None:
+        """Take note of the stored response to an earlier copy of this very write."""
+        received = _positions_in(response)
+        with self._reads.lock:
+            if self._is_separate_writer:
+                received = replace(received, writer="")
+            self._reads.note_own_copy(self._origin, self._reader, received)
 
     def note_changes(self, response: Any, is_save: bool = False) -> None:
         """Take note of the resources that the write has changed, from its response or a stored copy."""
@@ -255,15 +341,15 @@ class WriteReads:
         return must_resend
 
     def _note_conflict(self, write: PendingWrite, resources: list[str], response: Any) -> None:
-        reads, is_uncounted = self._reads, False
+        reads = self._reads
         reads.relay.note_write(resources, self._began)
         if self._is_relayed:
             reads.relay.reader.expect(write.target, resources)
         if not self._rereader:
             _REJECTED.set((reads, self._reader))
-            is_uncounted = reads.note_conflict(write, resources)
 
-        if set(write.unseen) & set(resources):
-            extend_detail(response, _OLD_BODY)
-        elif is_uncounted:
-            extend_detail(response, _UNCOUNTED_READ)
+        # With `rereads`, the program has said which reads count.
+        remedy = reads.note_conflict(write, resources)
+        is_explained = field_of(response, "same_body") or (self._rereader and remedy == _UNCOUNTED_READ)
+        if remedy and not is_explained:
+            extend_detail(response, remedy)

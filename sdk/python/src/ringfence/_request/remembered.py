@@ -2,7 +2,8 @@
 
 The SDK cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read
 may be another task's, or a check whose content the program ignores. It therefore counts only after a 412,
-and only for the retry of the rejected write. A PUT with the rejected body is not built on that read at all.
+and only for the retry of the rejected write. A PUT or PATCH with the rejected body may not be built on that
+read at all, so it also names the earlier one, and must not change what another writer has changed since.
 
 `sdk/vectors/remembered-reads.json` has the rule's cases.
 """
@@ -24,6 +25,7 @@ from .position_header import (
 
 _MAX_TARGETS = 1_000
 ALL_WRITES = "*"
+COMPARED_METHODS = ("PUT", "PATCH")
 
 
 def url_of(origin: str, path: str) -> str:
@@ -53,6 +55,8 @@ class Reader:
 
     def __init__(self) -> None:
         self.writer = ""
+        self.has_used_writer = False
+        """Whether a write may have succeeded under that ID."""
         self.actions = Actions()
         self.latest: dict[str, DirectRead] = {}
         """Its latest direct read of each resource."""
@@ -113,11 +117,9 @@ class PendingWrite:
     sent: PositionHeader = field(default_factory=PositionHeader)
     """The positions at the start of the write. A later read cannot have influenced its body."""
     body: str = ""
-    """For a PUT, its URL and the digest of its content."""
+    """For a PUT or PATCH, its URL and the digest of its content."""
     seen: dict[str, DirectRead] = field(default_factory=dict)
     """The latest reads from which that body can have been built."""
-    unseen: list[str] = field(default_factory=list)
-    """The resources whose renewal does not count, because the body is older."""
     outdated: list[str] = field(default_factory=list)
     """The resources that the task has changed since the read behind that body."""
     is_new_writer: bool = False
@@ -132,7 +134,7 @@ class RememberedReads:
         self._resources: dict[str, str] = {}
         """The resource that a direct read of each URL has shown."""
         self._stale_bodies: dict[str, tuple[dict[str, DirectRead], PositionHeader]] = {}
-        """The PUTs that have got 412, each with the reads from before its first send, and its header."""
+        """The bodies that have got 412, each with the reads from before its first send, and its header."""
         self._restored_writers: set[str] = set()
         self._has_unknown_reads = False
 
@@ -175,42 +177,52 @@ class RememberedReads:
             return write
 
         renewed = (lender or reader).renewed(ALL_WRITES, step, target)
+        general, bodies = self.oldest_at(origin), {}
+        if self._has_unknown_reads:
+            general = [FOREIGN]
         if method == "PUT":
-            write.body = f"{url} {digest}"
             write.outdated = reader.actions.outdated_resources(url, self.resource_at(url))
-            renewed = self._reads_behind_body(write, renewed, (lender or reader).latest)
-        general = [FOREIGN] if self._has_unknown_reads else self._general(service)
-        write.sent = replace(_header(service, general, renewed), outdated=write.outdated)
+        if method in COMPARED_METHODS:
+            write.body = f"{url} {digest}"
+            bodies = self._positions_behind_body(write, renewed, (lender or reader).latest, general)
+        write.sent = replace(_header(service, general, renewed), outdated=write.outdated, bodies=bodies)
 
         # The route may require a direct read of its own resource.
         own = next(filter(None, map(self._resources.get, [url, *urls_above(url)])), None)
         self._show(write, [own] if own else [])
         return write
 
-    def _reads_behind_body(
-        self, write: PendingWrite, renewed: dict[str, DirectRead], latest: Mapping[str, DirectRead]
-    ) -> dict[str, DirectRead]:
-        """Return the renewals of a PUT. A generic retry reads again, and then sends its old body."""
+    def _positions_behind_body(
+        self,
+        write: PendingWrite,
+        renewed: dict[str, DirectRead],
+        latest: Mapping[str, DirectRead],
+        general: Sequence[str],
+    ) -> dict[str, str]:
+        """Return the older positions of a rejected body. A generic retry reads again, and resends it."""
         own = self.resource_at(write.url)
         if write.body not in self._stale_bodies:
             write.seen = renewed | ({own: latest[own]} if own and own in latest else {})
-            return renewed
+            return {}
 
         # Another ID could excuse the very change for which the body was rejected.
         write.seen, rejected = self._stale_bodies[write.body]
         write.is_new_writer |= rejected.writer != write.reader.writer_at(write.url)
         write.outdated += [each for each in rejected.outdated if each not in write.outdated]
 
-        counted = {}
+        positions = {}
         for name, read in renewed.items():
             # The body does not depend on another row that the handler changes.
             if own and not f"{name}/".startswith(f"{own}/"):
-                counted[name] = read
                 continue
-            write.unseen.append(name)
-            if name in write.seen:
-                counted[name] = write.seen[name]
-        return counted
+            if not (seen := write.seen.get(name)):
+                positions[name] = min(of_same_database(read.position, general), default=FOREIGN)
+            elif not (seen.version and seen.version == read.version):
+                positions[name] = seen.position
+        return positions
+
+    def oldest_at(self, origin: str) -> list[str]:
+        return self._general(self._services.get(origin, _Service()))
 
     def _general(self, service: _Service) -> list[str]:
         return sorted(self._oldest[each] for each in service.epochs)
@@ -245,6 +257,7 @@ class RememberedReads:
 
     def note_success(self, write: PendingWrite, received: PositionHeader, is_replay: bool) -> None:
         write.reader.use_up(write.target)
+        write.reader.has_used_writer |= bool(write.sent.writer) and not is_replay
         self._stale_bodies.pop(write.body, None)
         if write.is_new_writer and not is_replay and write.reader.actions.is_outdated(write.url):
             write.reader.actions.note_save(write.url, received.writer)
@@ -261,8 +274,21 @@ class RememberedReads:
             return
         # For a database from which the write had a position, the response only repeats that.
         self._add(origin, of_other_databases(received.general, sent.positions if self.knows(origin) else ()))
-        if not is_anothers:
-            reader.writer = reader.writer or received.writer
+        if not (is_anothers or reader.writer):
+            reader.writer, reader.has_used_writer = received.writer, bool(received.writer)
+
+    def note_own_copy(self, origin: str, reader: Reader, received: PositionHeader) -> None:
+        """Continue from an earlier copy of a write, whose response was lost.
+
+        The program now has that response, which is older than the run's reads may be. And without that copy's
+        writer ID, the next edit would conflict with it.
+        """
+        if not received.general:
+            return
+        self._add(origin, received.general)
+        if received.writer and not reader.has_used_writer and received.writer not in self._restored_writers:
+            reader.writer, reader.has_used_writer = received.writer, True
+            self._restored_writers.add(received.writer)
 
     def save(self, reader: Reader, renewed: Mapping[str, DirectRead]) -> dict[str, str]:
         """Return the headers on which a step's result can be based, by origin. `renewed` has its renewals."""
@@ -285,7 +311,7 @@ class RememberedReads:
             reader.restore(ALL_WRITES, direct_reads(header))
             # Two tasks with one ID would not conflict with each other.
             if not reader.writer and header.writer not in self._restored_writers:
-                reader.writer = header.writer
+                reader.writer, reader.has_used_writer = header.writer, bool(header.writer)
                 self._restored_writers.add(header.writer)
 
 

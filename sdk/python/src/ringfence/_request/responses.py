@@ -4,12 +4,14 @@ import json
 import re
 from typing import Any, Literal
 
-from .actions import parse_changed
+from .._values.hints import lineage
+from .actions import CUT, parse_changed
 from .redirects import hops_of, trace_of
 
 READ_POSITION = "Ringfence-Read-Position"
 # These errors describe the earlier request that has the key.
 _ABOUT_KEY = ("fingerprint_conflict", "key_retired", "answer_too_large")
+_EARLIER_COPY = "_ringfence_has_earlier_copy"
 
 
 def field_of(response: Any, name: str) -> object:
@@ -17,6 +19,17 @@ def field_of(response: Any, name: str) -> object:
         return response.json()[name]
     except (ValueError, LookupError, TypeError, RuntimeError):  # The last is for an unread body.
         return None
+
+
+def code_of(response: Any) -> object:
+    """Return the code of a guard's or a gateway's error."""
+    if response.status_code < 400:
+        return None
+    return response.headers.get("Ringfence-Error") or field_of(response, "error")
+
+
+def is_http_error(error: BaseException) -> bool:
+    return isinstance(error, OSError) or any(name.endswith(".HTTPError") for name in lineage(type(error)))
 
 
 def resources_to_read(response: Any) -> list[str]:
@@ -36,6 +49,15 @@ def changes_in(response: Any) -> tuple[str, list[str] | None]:
     """Return the resource of a write's route, and those that it has changed, if a guard lists them."""
     headers = response.headers
     return headers.get("Ringfence-Resource", ""), parse_changed(headers.get("Ringfence-Changed", ""))
+
+
+def created_in(response: Any) -> list[str]:
+    names = parse_changed(response.headers.get("Ringfence-Created", "")) or []
+    return [each for each in names if each != CUT]
+
+
+def is_replay(response: Any) -> bool:
+    return bool(response.headers.get("Idempotency-Replayed") == "true")
 
 
 def extend_detail(response: Any, advice: str) -> None:
@@ -87,14 +109,31 @@ def evidence_in(response: Any) -> Literal["done", "rejected", "spent"] | None:
     if state == "unknown" or code in ("operation_in_progress", "outcome_unknown"):
         return None
 
+    if is_only_copy_busy(response):
+        return "rejected"
     # A proxy can give up on a request that is still executing, and a form redirects after its success.
     if status in (302, 303, 408) or status >= 499 or _was_resent(response):
         return None
     return "rejected"
 
 
+def note_earlier_copy(response: Any, has_earlier_copy: bool) -> None:
+    """Mark a response whose request the SDK has followed through every send."""
+    setattr(response, _EARLIER_COPY, has_earlier_copy)
+
+
+def is_only_copy_busy(response: Any) -> bool:
+    """Return whether `busy` proves that a write had no effect, because it is known to have no other copy."""
+    is_only_copy = getattr(response, _EARLIER_COPY, None) is False
+    return (
+        is_only_copy and code_of(response) == "busy" and response.headers.get("Ringfence-State") != "unknown"
+    )
+
+
 def _was_resent(response: Any) -> bool:
     """Return whether the transport has sent an earlier copy, about which a rejection says nothing."""
+    if hasattr(response, _EARLIER_COPY):
+        return bool(getattr(response, _EARLIER_COPY))
     if trace := trace_of(response.request):
         return trace.sends > len(response.history) + 1
     retries = getattr(getattr(response, "raw", None), "retries", None)

@@ -56,9 +56,10 @@ class Driver:
         lease = self._leases[command["worker"]]
         match command:
             case {"do": "step", "name": name, "arguments": arguments, "rerunnable": rerunnable}:
-                return lease.step(
-                    name, self._function, arguments, undoes=command.get("undoes"), rerunnable=rerunnable
-                )
+                options = {"rerunnable": rerunnable, **_given(command, "uses_drafts")}
+                return lease.step(name, self._function, arguments, undoes=command.get("undoes"), **options)
+            case {"do": "retry_on_conflict"}:
+                return lease.retry_on_conflict(self._function, None)
             case {"do": "once", "resource": resource, "action": action, "slot": slot}:
                 options = _given(command, "accept")
                 once = lease.once(resource, action, slot=slot, approval_wait=0, **options)
@@ -123,6 +124,7 @@ def describe_error(error: Exception) -> dict[str, object]:
         "code": getattr(error, "code", None),
         "message": ". ".join([str(error), *getattr(error, "__notes__", [])]),
         "response": describe_response(getattr(error, "response", None)),
+        "created": getattr(error, "created", None),
     }
 
 

@@ -9,13 +9,12 @@ from typing import Any
 
 from ..._adapters import GuardAuth
 from ..._job.exchanges import MAX_RESENDS
-from ..._job.lookup import is_http_error
 from ..._job.observer import OBSERVER, Observer, Resend, setting
 from ..._job.step import Step
 from ..._lease.lease import RETRY_S
 from ..._request.bodies import body_digest
 from ..._request.exchange import KEY
-from ..._request.responses import is_success
+from ..._request.responses import is_http_error, is_success
 from ..._transport.session import Session
 from ...errors import Error, StepError
 from .._common.calls import causes

@@ -107,7 +107,7 @@ def stale(resource: str, paths: Sequence[str], tools: Sequence[str]) -> str:
         what = f"it again {how}"
     return (
         f"Not written (status 412). {resource} has changed since the read on which this call is based. "
-        f"Read {what}, and then redo your change if it is still needed."
+        f"Read {what}, and then decide again."
     )
 
 
