@@ -285,7 +285,7 @@ export function fetchOfTry(current: Try): Fetch {
 
 function holderOf<Holder extends object>(source: Holder | Fetch): [Holder | Lease, Try?] {
   if (typeof source !== "function") return [source];
-  const current = triesByFetch.get(source as Fetch);
+  const current = triesByFetch.get(source);
   if (current) return [current.lease, current];
   throw new TypeError(
     "the source must be a lease, or the `fetch` that `retryOnConflict` has given to its function; pass any other as " +

@@ -74,7 +74,7 @@ export class JobReads {
       copies: new StepCopies(),
       readUrls: [],
       changes: [],
-      drafts: [...this.#drafts].flatMap(([name, saved]) => (name === step ? [] : [saved])),
+      drafts: () => [...this.#drafts].flatMap(([name, saved]) => (name === step ? [] : [saved])),
       usesDrafts,
     };
   }

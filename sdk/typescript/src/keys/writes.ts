@@ -54,9 +54,10 @@ export class WriteKeys {
     declared?: Declared,
   ): Promise<Response> {
     const [given, identity] = [keyOf(request), identityOf(adapter, request, declared)];
+    const fixed = given ?? request.sharedKey;
     const earlier =
-      given === undefined ? this.#takeRetried(identity, request) : this.#take(({ key }) => key === given);
-    const key = earlier?.key ?? (given === undefined ? (chooseKey?.() ?? randomUUID()) : undefined);
+      fixed === undefined ? this.#takeRetried(identity, request) : this.#take(({ key }) => key === fixed);
+    const key = earlier?.key ?? (given === undefined ? (fixed ?? chooseKey?.() ?? randomUUID()) : undefined);
     const overwritten = earlier ? [] : this.#overwrittenBy(identity);
     // Concurrent writes that fail together must not keep each other from retrying.
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);

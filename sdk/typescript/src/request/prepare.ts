@@ -16,6 +16,8 @@ export interface Prepared {
   digest: string;
   /** Whether an earlier copy under its key may have taken effect, or may still do so. */
   hasLostCopy?: boolean;
+  /** The key that it must share with an earlier try of `retryOnConflict`, unless it has one of its own. */
+  sharedKey?: string;
 }
 
 /** Reads the whole body, because the key depends on it and a resend must be identical. Call `release` afterwards. */

@@ -46,8 +46,8 @@ export interface StepReads {
   readonly readUrls: string[];
   /** The resources that its writes have changed, and its reads of changed ones. */
   readonly changes: ChangeEvent[];
-  /** The stored positions of the drafts that had ended before it began. They can be missing. */
-  readonly drafts: readonly (Saved | undefined)[];
+  /** Returns the stored positions of the drafts of other steps. They can be missing. */
+  drafts(): (Saved | undefined)[];
   readonly usesDrafts: boolean;
 }
 

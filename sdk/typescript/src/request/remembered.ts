@@ -43,6 +43,12 @@ export function directReads({ direct, versions }: PositionHeader): DirectReads {
 /** The resources that a 412 has named, each with the next direct read of it. */
 type Named = Map<string, DirectRead | undefined>;
 
+export interface Writer {
+  id: string;
+  /** Whether a write can have committed with that ID, so that another ID would conflict with it. */
+  isUsed?: boolean;
+}
+
 /** One line of work. What resolves its conflicts must not resolve those of another. */
 export class Reader {
   /** These count for all writes. */
@@ -54,7 +60,7 @@ export class Reader {
 
   /** Readers that share `writer` do not conflict with each other's writes. */
   constructor(
-    public writer = { id: "" },
+    public writer: Writer = { id: "" },
     readonly actions = new Actions(),
   ) {}
 
@@ -304,17 +310,20 @@ export class RememberedReads {
     if (received.general.length === 0) return;
     // For a database from which the write had a position, the response only repeats that.
     this.#add(origin, ofOtherDatabases(received.general, this.#services.has(origin) ? sent.positions : []));
-    if (!isAnothers) reader.writer.id ||= received.writer;
+    if (isAnothers) return;
+    reader.writer.id ||= received.writer;
+    reader.writer.isUsed ||= reader.writer.id === received.writer;
   }
 
   /**
-   * Continues from the first copy of a step's write, whose response was lost. Its row is the job's own work, but any
+   * Continues from a write of this run, such as a step's copy whose response was lost. Its row is own work, but any
    * edit since its position is not. Without a `reader`, the write counts as another writer's, as it did when it was sent.
    */
   noteOwnCopy(origin: string, received: PositionHeader, reader?: Reader): void {
     if (received.general.length === 0) return;
     this.#add(origin, received.general);
-    if (reader && received.writer) reader.writer.id = received.writer;
+    if (reader && received.writer && !reader.writer.isUsed)
+      Object.assign(reader.writer, { id: received.writer, isUsed: true });
   }
 
   /** `renewed` has the renewals of the step. */
@@ -335,7 +344,7 @@ export class RememberedReads {
 
       // Two tasks with one ID would not conflict with each other.
       if (reader.writer.id || this.#restoredWriters.has(header.writer)) continue;
-      reader.writer.id = header.writer;
+      Object.assign(reader.writer, { id: header.writer, isUsed: header.writer !== "" });
       this.#restoredWriters.add(header.writer);
     }
   }

@@ -1,7 +1,7 @@
 import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js";
 import { sleep } from "../common/time.js";
 import type { Lease } from "../lease.js";
-import { freezeOf } from "../transport/freeze.js";
+import { freezeOf, hasFreezeBetween } from "../transport/freeze.js";
 import { evidenceOf, markUnsent, problemOf, withAdvice } from "./evidence.js";
 import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
@@ -113,6 +113,10 @@ async function renewGrant(
   }
 
   const grant = await lease.renewGrant(rejected, init.signal);
-  if (grant) init.headers.set("Ringfence-Grant", grant);
-  return Boolean(grant);
+  if (!grant) return false;
+
+  // Each new freeze outdates the grant again, which does not show that renewals are of no use.
+  if (hasFreezeBetween(init.headers.get("Ringfence-Grant"), grant)) renewals.left = MAX_RENEWALS;
+  init.headers.set("Ringfence-Grant", grant);
+  return true;
 }

@@ -44,9 +44,9 @@ export async function retryOnConflict<T>(
   checkCaller(step ? StepError : InvalidRequest);
   lease.checkHeld();
 
-  let lostKey: string | undefined;
+  let sharedKey: string | undefined;
   for (let count = 1; ; count++) {
-    const current = new Try(lease, step, lostKey);
+    const current = new Try(lease, step, sharedKey);
     const [outcome] = await Promise.allSettled([tries.run(current, async () => work(current))]);
     await current.end();
 
@@ -57,11 +57,11 @@ export async function retryOnConflict<T>(
       return outcome.value;
     }
 
-    // The next try is a new write, even with an equal body. It may also decide that none is needed.
+    // An equal write of another call is not a retry of this one.
     lease.run.keys.close(keyOf(conflict.request));
     if (conflict.final || count === MAX_TRIES) throw await rejection(conflict, cause);
     step?.dropRejection(conflict.request);
-    lostKey = current.lostKey;
+    sharedKey = current.sharedKey;
     await backOff(lease, count);
   }
 }

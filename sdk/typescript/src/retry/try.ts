@@ -6,7 +6,7 @@ import type { StepCall } from "../job/step.js";
 import type { Lease } from "../lease.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent, problemOf } from "../request/evidence.js";
 import { fitHeaders } from "../request/header-budget.js";
-import { MAX_DIRECT_READS, PositionHeader, READ_POSITION } from "../request/position-header.js";
+import { MAX_DIRECT_READS, READ_POSITION } from "../request/position-header.js";
 import { isWrite, keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import {
   hasOwnCondition,
@@ -15,7 +15,7 @@ import {
   readsOf,
   type WritePositions,
 } from "../request/reads.js";
-import { Reader, urlOf } from "../request/remembered.js";
+import { urlOf } from "../request/remembered.js";
 import type { RunningTry } from "../request/tries.js";
 import { parseUrl } from "../request/url.js";
 import { type Final, TryPositions } from "./positions.js";
@@ -47,8 +47,8 @@ export class Try implements RunningTry {
   constructor(
     readonly lease: Lease,
     private readonly step: StepCall | undefined,
-    /** The key of a write whose response was lost. A late copy can still arrive, so every later write must share it. */
-    public lostKey: string | undefined,
+    /** The key of an earlier write of which a copy may still arrive. Under one key, at most one write takes effect. */
+    public sharedKey: string | undefined,
   ) {
     this.#run = readsOf(lease.run);
   }
@@ -108,12 +108,7 @@ export class Try implements RunningTry {
     request: Prepared,
     send: (preparing: Promise<Prepared>) => Promise<Response>,
   ): Promise<Response> {
-    const { headers } = request.init;
-    // A step has one key anyway, and a gateway rejects a late copy by the reads of its try.
-    const sharesKey = !this.step && !isGateway;
-    if (sharesKey && this.lostKey && !headers.has("Idempotency-Key"))
-      headers.set("Idempotency-Key", this.lostKey);
-
+    request.sharedKey = this.sharedKey;
     this.#isWriting = true;
     try {
       const response = await send(Promise.resolve(request));
@@ -125,7 +120,6 @@ export class Try implements RunningTry {
       throw error;
     } finally {
       this.#isWriting = false;
-      if (sharesKey && request.hasLostCopy) this.lostKey = keyOf(request);
     }
   }
 
@@ -134,6 +128,11 @@ export class Try implements RunningTry {
     this.conflict = undefined;
     this.#mayHaveWritten = evidence === "done" || evidence === "unknown";
     if (evidence === "done" && !isSuccess(response)) throw alreadyWritten(request, response);
+
+    // A `busy` can also be the response to a resend by the program's own `fetch`. A stored rejection ends every copy.
+    const isStored = evidence === "spent" || response.headers.has("Ringfence-Outcome");
+    if (isStored) this.sharedKey = undefined;
+    else if (request.hasLostCopy || error === "busy") this.sharedKey = keyOf(request);
     if (evidence !== "rejected" || (error !== "stale_version" && error !== "busy")) return;
 
     const isFinalAtGateway = response.headers.get("Ringfence-Conflict") === "final";
@@ -174,7 +173,7 @@ export class Try implements RunningTry {
   #setPositions(request: Prepared): void {
     const [{ origin, pathname }, { headers }] = [parseUrl(request.url), request.init];
     const { remembered, actions } = this.#run;
-    const drafts = this.step?.reads?.usesDrafts ? this.step.reads.drafts : [];
+    const drafts = this.step?.reads?.usesDrafts ? this.step.reads.drafts() : [];
     const { header, final } = this.#positions.choose(remembered.oldestOf(origin), drafts);
     actions.noteWrite(urlOf(origin, pathname));
 
@@ -194,8 +193,10 @@ export class Try implements RunningTry {
 
   /** The response shows the written row, and the write outdates the copies of the task that has made the call. */
   #noteWritten(url: string, response: Pick<Response, "headers">): void {
-    const { origin } = parseUrl(url);
-    this.#run.remembered.noteWritten(origin, new Reader(), new PositionHeader(), positionsIn(response), true);
+    const [{ origin }, { remembered }] = [parseUrl(url), this.#run];
+    // After a first creation, the run has no older copy with which it could undo the write, so it can take its ID.
+    const reader = remembered.oldestOf(origin).length === 0 ? this.#run.newReader() : undefined;
+    remembered.noteOwnCopy(origin, positionsIn(response), reader);
     this.#run.noteChanges(url, response, { step: this.step?.reads });
   }
 }

@@ -10,6 +10,7 @@ import {
   OutcomeUnknown,
   WriteRejected,
 } from "ringfence";
+import { observers } from "../../dist/job/observer.js";
 import { expandPositions } from "../support/positions.js";
 import { serve } from "../support/servers.js";
 import { keep, mustNotRun, newRun, newScope, slotOn } from "./fixture.js";
@@ -54,7 +55,7 @@ const withoutPauses = (t) => t.mock.method(Math, "random", () => 0);
 const distinct = (values) => values.map((each) => [...new Set(values)].indexOf(each));
 
 describe("retryOnConflict", () => {
-  it("gives each try its own reads, writer and key, whether its function returns or throws", async (t) => {
+  it("gives each try its own reads and writer, whether its function returns or throws", async (t) => {
     const { lease, url, sent } = await setUp(t, read("A1"), stale, read("A2"), busy, read("doc/1=A3"), saved);
     let tries = 0;
     const result = await lease.retryOnConflict(async (fetch) => {
@@ -71,7 +72,7 @@ describe("retryOnConflict", () => {
       ["A1", "A2", "A3,doc/1=A3,reads=checked"].map(expandPositions),
     );
     assert.deepEqual(distinct(parts.map(([, writer]) => writer)), [0, 1, 2]);
-    assert.deepEqual(distinct(sent("idempotency-key")), [0, 1, 2]);
+    assert.deepEqual(distinct(sent("idempotency-key")), [0, 1, 1]);
   });
 
   it("ends with the last rejection and its changes", async (t) => {
@@ -198,6 +199,8 @@ describe("retryOnConflict", () => {
         message: /retryOnConflict/,
       });
     await lease.run.once(slotOn(), () => assert.rejects(lease.retryOnConflict(mustNotRun), InvalidRequest))();
+    const inWritingTool = observers.run({ onWrite: mustNotRun }, () => lease.retryOnConflict(mustNotRun));
+    await assert.rejects(inWritingTool, /an agent's writing tool/);
     assert.throws(() => guardFetch(fetch), /the source must be a lease/);
     assert.deepEqual(requests, []);
   });

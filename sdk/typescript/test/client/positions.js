@@ -165,3 +165,19 @@ describe("a write to a route that has asked for a version", () => {
       assert.deepEqual([...request.init.headers], []);
     });
 });
+
+describe("an agent's creation whose response was lost and not stored", () => {
+  it("gives the next write its position and its writer", () => {
+    const call = new Writing("save", new Versions([]), [], new WritePositions(positions()));
+    const send = (method) => {
+      const request = { url: "http://shop.test/notes", init: { method, headers: new Headers() } };
+      call.onWrite(request, false);
+      return request.init.headers.get("Ringfence-Read-Position");
+    };
+    send("POST");
+    call.latest.noteEarlierCopy({
+      headers: new Headers({ "Ringfence-Read-Position": expand("A1,writer=W1") }),
+    });
+    assert.equal(send("PATCH"), expand("A1,writer=W1"));
+  });
+});

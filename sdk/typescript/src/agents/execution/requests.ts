@@ -246,9 +246,16 @@ class Write {
   }
 
   /** Takes note of the resources that the write has changed, from its response or a stored copy. */
-  noteChanges(response: Response): void {
+  noteChanges(response: Pick<Response, "headers">): void {
     const { subject, changed } = changesIn(response);
     if (changed) this.call.advance([receiptOf(CHANGED, this.#path, subject, changed.join("="))]);
+  }
+
+  /** Continues from a copy that has taken effect in place of this write, as from a replay. */
+  noteEarlierCopy(written: Pick<Response, "headers">): void {
+    const received = positionsIn(written.headers);
+    this.call.advance(this.call.positions.receiptsOf(this.#service, this.#positions, received, true));
+    this.noteChanges(written);
   }
 
   readsBeforeAsking(own: string): string[] | undefined {
@@ -366,6 +373,10 @@ class Write {
     } else if (kind === "stale" && resource && (version || status === 428)) {
       const paths = versions.of(resource).map(({ path }) => path);
       this.advice = texts.stale(resource, paths, versions.toolsOf(resource));
+    } else if (response.headers.get("Ringfence-Error") === "stale_version" && this.isGateway) {
+      // The gateway also compares an object that has no version.
+      const changed = (await problemOf(response)).resource as string | undefined;
+      this.advice = texts.conflict(status, [changed ?? pathOf(this.request.url)]);
     }
     if (this.advice) this.advice += await describeChanges(response);
     this.reason = kind === "forbidden" ? (await problemOf(response)).detail : undefined;

@@ -352,7 +352,7 @@ async function resultOf(work: () => unknown, writing: Writing): Promise<Result> 
     return output instanceof Notice ? { notice: output.text } : { output };
   } catch (error) {
     if (!(error instanceof AlreadyWritten && writing.isGuarded)) throw error;
-    if (error.response) writing.latest?.noteChanges(error.response);
+    if (error.written) writing.latest?.noteEarlierCopy(error.written);
     return withoutResult();
   }
 }

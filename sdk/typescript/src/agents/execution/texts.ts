@@ -97,7 +97,7 @@ export function stale(resource: string, paths: string[], tools: string[]): strin
       : `${[...names].sort().join(" and ")} again`;
   return (
     `Not written (status 412). ${resource} has changed since the read on which this call is based. ` +
-    `Read ${what}, and then redo your change if it is still needed.`
+    `Read ${what}, and then decide again.`
   );
 }
 
