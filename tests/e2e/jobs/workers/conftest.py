@@ -15,6 +15,7 @@ from leases.python_client.support import Relay
 
 from .driver import Driver, Lease
 from .order import Order
+from .protected_shop import ProtectedShop
 from .sdks import SDKS
 from .shop import GatewayShop, GuardedShop, Shop
 
@@ -99,6 +100,8 @@ def shops(
         front = stack.enter_context(closing(MockUpstream()))
         if kind == "guard":
             return stack.enter_context(GuardedShop(dsn, front, tenant))
+        if kind == "protected":
+            return stack.enter_context(ProtectedShop(postgres.create_database(), front, tenant))
         return stack.enter_context(GatewayShop(dsn, front, tenant, tmp_path_factory.mktemp(kind), kind))
 
     with ExitStack() as stack:

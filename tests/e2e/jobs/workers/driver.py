@@ -47,22 +47,25 @@ class Driver:
     def call(self, do: str, function: Callable[[], Any] = lambda: None, **members: Any) -> Any:
         """Execute a command. `function` runs while the SDK is in the function of a step or run-once call."""
         reply = self._exchange(do=do, **{name: each for name, each in members.items() if each is not None})
-        if reply.get("running"):
-            reply = self._run(function)
+        while reply.get("running"):
+            reply = self._run(function, may_retry=do == "retry_on_conflict")
         if "error" not in reply:
             return reply["ok"]
 
         assert hasattr(ringfence, reply["error"]), reply
         error = getattr(ringfence, reply["error"])(reply["message"], code=reply.get("code"))
         error.response = _response(reply.get("response"))
+        error.created = reply.get("created")
         raise error
 
-    def _run(self, function: Callable[[], Any]) -> Any:
+    def _run(self, function: Callable[[], Any], may_retry: bool) -> Any:
         try:
             value = json.loads(json.dumps(function()))
         except BaseException as error:
             kind = type(error) if isinstance(error, ringfence.Failed | ringfence.NoEffect) else Crash
             reply = self._exchange(do="raise", error=kind.__name__)
+            if may_retry and reply.get("error") != kind.__name__:
+                return reply
             assert reply.get("error") == kind.__name__, reply
             error.add_note(reply["message"])
             raise
@@ -108,10 +111,14 @@ class Lease:
         *args: Any,
         undoes: str | None = None,
         rerunnable: bool = False,
+        uses_drafts: bool | None = None,
     ) -> Any:
         arguments = [each for each in args if each is not self]
-        options = {"undoes": undoes, "rerunnable": rerunnable}
+        options = {"undoes": undoes, "rerunnable": rerunnable, "uses_drafts": uses_drafts}
         return self._call("step", function=lambda: function(*args), name=name, arguments=arguments, **options)
+
+    def retry_on_conflict(self, function: Callable[[], Any]) -> Any:
+        return self._call("retry_on_conflict", function=function)
 
     def once(self, resource: str, slot: str, function: Callable[[], Any], *args: Any, **options: Any) -> Any:
         return self._call(

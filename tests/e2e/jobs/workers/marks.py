@@ -6,6 +6,7 @@ from harness.selection import in_ci
 from leases.python_client.senders import SENDERS
 
 guard_only = pytest.mark.parametrize("kind", ["guard"])
+protected_only = pytest.mark.parametrize("kind", ["protected"])
 # For a scenario whose part at the gateway other scenarios in CI also cover.
 guard_in_ci = pytest.mark.parametrize(
     "kind", ["guard", *(pytest.param(mode, marks=pytest.mark.long) for mode in ("explicit", "transparent"))]
