@@ -1429,8 +1429,9 @@ BEGIN
 
         rejection := ringfence.refusal('stale_version', jsonb_build_object('resource', item.resource, 'resources', ARRAY[item.resource],
             'same_body', true, 'detail', format('the body is that of a rejected write, and may undo a change to %s since the read on which that '
-                'write was based, so another read does not help; build the body from the new read, send that read''s ETag in `If-Match` to '
-                'confirm it, or read and write inside `retry_on_conflict`', item.resource)));
+                'write was based, so another read does not help; build the body from the new read, %sor read and write inside '
+                '`retry_on_conflict`', item.resource,
+                CASE WHEN is_before_handler OR item.resource = ringfence.subject() THEN 'confirm it with that read''s ETag in `If-Match`, ' END)));
         RETURN ringfence.explain_positions(rejection, attempt, concat_ws(',', item.read_position, 'writer=' || writer), written);
     END LOOP;
     RETURN NULL;
@@ -1574,6 +1575,34 @@ BEGIN
     RETURN false;
 END $$;
 
+CREATE FUNCTION ringfence.touched_rows(relation regclass) RETURNS tid[] LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
+DECLARE
+    places tid[];
+BEGIN
+    EXECUTE format('SELECT ARRAY(SELECT ctid FROM ONLY %s WHERE xmax <> 0)', relation) INTO places;
+    RETURN places;
+END $$;
+
+CREATE FUNCTION ringfence.are_undone(relation regclass, count bigint, shapes refcursor) RETURNS boolean LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    places tid[];
+    is_undone boolean;
+BEGIN
+    IF shapes IS NULL OR pg_relation_size(relation) > 64 << 20 OR NOT has_table_privilege(relation, 'SELECT') OR row_security_active(relation)
+        OR NOT has_schema_privilege((SELECT relnamespace FROM pg_class WHERE oid = relation), 'USAGE')
+    THEN
+        RETURN false;
+    END IF;
+
+    PERFORM ringfence.set_state('scanned_table', relation::oid::text);
+    FETCH shapes INTO places;
+    PERFORM ringfence.set_state('scanned_table', '');
+
+    EXECUTE format('SELECT count(*) = cardinality($1) AND count(*) FILTER (WHERE age(xmax) < 0) >= $2 FROM ONLY %s WHERE ctid = ANY ($1)', relation)
+    INTO is_undone USING places, count;
+    RETURN is_undone IS TRUE;
+END $$;
+
 CREATE FUNCTION ringfence.has_deferrable_triggers() RETURNS boolean
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -1639,11 +1668,19 @@ BEGIN
         FROM named JOIN pg_class ON oid = id WHERE NOT is_of_extension);
 END $$;
 
+CREATE FUNCTION ringfence.shapes_or_rows() RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF ringfence.state('scanned_table') IS NULL THEN
+        RETURN ringfence.table_shapes();
+    END IF;
+    RETURN ringfence.touched_rows(ringfence.state('scanned_table')::oid);
+END $$;
+
 CREATE FUNCTION ringfence.remember_shapes() RETURNS refcursor LANGUAGE plpgsql AS $$
 DECLARE
     shapes refcursor;
 BEGIN
-    OPEN shapes SCROLL FOR SELECT ringfence.table_shapes();
+    OPEN shapes NO SCROLL FOR SELECT ringfence.shapes_or_rows() FROM (SELECT generate_series(1, (SELECT 2147483647))) AS fetches;
     RETURN shapes;
 END $$;
 
@@ -1658,7 +1695,7 @@ BEGIN
         RETURN;
     END IF;
 
-    FETCH FIRST FROM shapes INTO earlier;
+    FETCH shapes INTO earlier;
     IF earlier IS NULL THEN
         RETURN;
     END IF;
@@ -1680,6 +1717,7 @@ CREATE OR REPLACE FUNCTION ringfence.check_tables(state jsonb) RETURNS void LANG
 DECLARE
     counts_rows boolean := current_setting('track_counts');
     written pg_class;
+    replaced bigint;
     name text;
     ignored boolean;
 BEGIN
@@ -1690,7 +1728,8 @@ BEGIN
 
     FOR written IN SELECT * FROM ringfence.written_tables() WHERE relkind = 'r' AND relpersistence <> 't' ORDER BY oid LOOP
         CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype));
-        CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0);
+        replaced := ringfence.replaced_rows(written.oid) - coalesce((state->'counters'->>written.oid::text)::bigint, 0);
+        CONTINUE WHEN counts_rows AND replaced <= 0;
         CONTINUE WHEN ringfence.is_excluded(written.oid)
             OR EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
                 WHERE EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
@@ -1705,6 +1744,7 @@ BEGIN
             PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
                 'the guard could not tell whether the write updates or deletes rows of %s, which is not protected; retry with the same key', name))));
         END IF;
+        CONTINUE WHEN ringfence.are_undone(written.oid, replaced, (state->>'shapes')::refcursor);
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
             'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
             'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));
@@ -4282,6 +4322,47 @@ BEGIN
     PERFORM ringfence.ensure_seal_key();
     PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected
     WHERE number = table_number AND ringfence.state('defers_warnings') IS DISTINCT FROM 'on';
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.warn_of_gaps(protected ringfence.protected_tables) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    relation regclass := protected.table_name;
+    columns text[] := ringfence.template_columns(protected.template);
+    names text;
+BEGIN
+    SELECT min(table_name) INTO names FROM ringfence.protected_tables
+    WHERE family = protected.family AND number <> protected.number AND (parse_ident(table_name))[2] = (parse_ident(protected.table_name))[2];
+    IF names IS NOT NULL THEN
+        RAISE WARNING '% and % share the resources %; if each schema is a tenant, call ringfence.unprotect and name the tenant in the template, '
+            'as in %', relation, names, protected.template, (parse_ident(protected.table_name))[1] || '/' || protected.template;
+    END IF;
+
+    WITH RECURSIVE reached (member, is_deleted) AS (
+        SELECT relation::oid, true
+        UNION
+        SELECT conrelid, confdeltype = 'c' FROM pg_constraint JOIN reached ON confrelid = member
+        WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
+    SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype))
+        AND NOT ringfence.is_excluded(member);
+    IF names IS NOT NULL THEN
+        RAISE WARNING 'changes to % cascade to %, so the guard rejects them for agents; protect or exclude those tables', relation, names;
+    END IF;
+
+    IF NOT EXISTS (SELECT FROM ringfence.key_indexes(relation, columns) WHERE indpred IS NULL)
+        AND NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE family = protected.family AND is_parent)
+        AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f'
+            AND conkey @> ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = relation AND attname = ANY (columns)))
+    THEN
+        RAISE WARNING 'no index has the keys of all rows of %, so looking up a resource can scan the table; run CREATE INDEX ON % (%)',
+            relation, relation, (SELECT string_agg(quote_ident(name), ', ') FROM unnest(columns) AS name);
+    END IF;
+
+    BEGIN
+        PERFORM ringfence.reject_virtual_key(protected);
+    EXCEPTION WHEN SQLSTATE 'RF500' THEN
+        RAISE WARNING '%', SQLERRM;
+    END;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$

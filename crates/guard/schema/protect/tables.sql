@@ -224,7 +224,7 @@ BEGIN
         WHERE is_deleted AND conparentid = 0 AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd')))
     SELECT string_agg(DISTINCT member::regclass::text, ', ') INTO names FROM reached
     WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND ringfence.is_row_trigger(tgname, tgtype))
-        AND ringfence.name_of(member) NOT IN (SELECT table_name FROM ringfence.excluded_tables);
+        AND NOT ringfence.is_excluded(member);
     IF names IS NOT NULL THEN
         RAISE WARNING 'changes to % cascade to %, so the guard rejects them for agents; protect or exclude those tables', relation, names;
     END IF;

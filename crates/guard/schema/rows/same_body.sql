@@ -1,8 +1,8 @@
 -- A rejected body that is sent again after a direct read
 --
--- The caller may have decided on the same body again, or may be repeating one that it has built from its old copy. Only in the second case
--- can the write put an old value back. So with `RESOURCE;body=POSITION`, it passes unless it changes a column that another writer has
--- changed since that position.
+-- The caller may have decided on the same body again, or may be repeating one that it has built from its old copy. The guard cannot tell
+-- which, so it checks for the harm that the second could do. With `RESOURCE;body=POSITION`, the write passes unless it changes a column that
+-- another writer has changed since that position.
 
 -- Returns the items of a resource's change records that a snapshot may not see, apart from those of `of_writer` and the current write.
 -- With a null snapshot, the records may be incomplete.
@@ -91,8 +91,10 @@ BEGIN
 
         rejection := ringfence.refusal('stale_version', jsonb_build_object('resource', item.resource, 'resources', ARRAY[item.resource],
             'same_body', true, 'detail', format('the body is that of a rejected write, and may undo a change to %s since the read on which that '
-                'write was based, so another read does not help; build the body from the new read, send that read''s ETag in `If-Match` to '
-                'confirm it, or read and write inside `retry_on_conflict`', item.resource)));
+                'write was based, so another read does not help; build the body from the new read, %sor read and write inside '
+                '`retry_on_conflict`', item.resource,
+                -- `If-Match` applies only to the route's own resource.
+                CASE WHEN is_before_handler OR item.resource = ringfence.subject() THEN 'confirm it with that read''s ETag in `If-Match`, ' END)));
         RETURN ringfence.explain_positions(rejection, attempt, concat_ws(',', item.read_position, 'writer=' || writer), written);
     END LOOP;
     RETURN NULL;

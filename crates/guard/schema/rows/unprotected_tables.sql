@@ -122,12 +122,22 @@ BEGIN
         FROM named JOIN pg_class ON oid = id WHERE NOT is_of_extension);
 END $$;
 
--- Returns a cursor for `table_shapes` as of now. PostgreSQL runs its query only if it is fetched, and closes it with the transaction.
+-- Returns `touched_rows` for the table in the setting `scanned_table`, or without one, `table_shapes`.
+CREATE FUNCTION ringfence.shapes_or_rows() RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF ringfence.state('scanned_table') IS NULL THEN
+        RETURN ringfence.table_shapes();
+    END IF;
+    RETURN ringfence.touched_rows(ringfence.state('scanned_table')::oid);
+END $$;
+
+-- Returns a cursor, of which each fetch runs `shapes_or_rows` as of now. PostgreSQL closes it with the transaction. The subquery hides
+-- the number of rows from the planner, which would otherwise compile the query.
 CREATE FUNCTION ringfence.remember_shapes() RETURNS refcursor LANGUAGE plpgsql AS $$
 DECLARE
     shapes refcursor;
 BEGIN
-    OPEN shapes SCROLL FOR SELECT ringfence.table_shapes();
+    OPEN shapes NO SCROLL FOR SELECT ringfence.shapes_or_rows() FROM (SELECT generate_series(1, (SELECT 2147483647))) AS fetches;
     RETURN shapes;
 END $$;
 
@@ -150,7 +160,7 @@ BEGIN
         RETURN;
     END IF;
 
-    FETCH FIRST FROM shapes INTO earlier;
+    FETCH shapes INTO earlier;
     IF earlier IS NULL THEN
         RETURN;
     END IF;
@@ -169,11 +179,12 @@ BEGIN
 END $$;
 
 -- Raises a rejection if the current write has updated or deleted a row in a table that is neither protected nor excluded. A rollback to a
--- savepoint releases the lock by which this finds the table. An extension's own tables are not the application's to protect.
+-- savepoint releases the lock by which this finds the table, unless `are_undone` has to decide. An extension's own tables are not the application's to protect.
 CREATE FUNCTION ringfence.check_tables(state jsonb) RETURNS void LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     counts_rows boolean := current_setting('track_counts');
     written pg_class;
+    replaced bigint;
     name text;
     ignored boolean;
 BEGIN
@@ -184,7 +195,8 @@ BEGIN
 
     FOR written IN SELECT * FROM ringfence.written_tables() WHERE relkind = 'r' AND relpersistence <> 't' ORDER BY oid LOOP
         CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = written.oid AND ringfence.is_row_trigger(tgname, tgtype));
-        CONTINUE WHEN counts_rows AND ringfence.replaced_rows(written.oid) <= coalesce((state->'counters'->>written.oid::text)::bigint, 0);
+        replaced := ringfence.replaced_rows(written.oid) - coalesce((state->'counters'->>written.oid::text)::bigint, 0);
+        CONTINUE WHEN counts_rows AND replaced <= 0;
         CONTINUE WHEN ringfence.is_excluded(written.oid)
             OR EXISTS (SELECT FROM (SELECT written.oid UNION SELECT relid FROM pg_partition_ancestors(written.oid)) AS tree (member)
                 WHERE EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = member AND deptype = 'e'));
@@ -200,6 +212,7 @@ BEGIN
             PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
                 'the guard could not tell whether the write updates or deletes rows of %s, which is not protected; retry with the same key', name))));
         END IF;
+        CONTINUE WHEN ringfence.are_undone(written.oid, replaced, (state->>'shapes')::refcursor);
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
             'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
             'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));

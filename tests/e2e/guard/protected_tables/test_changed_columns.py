@@ -208,3 +208,14 @@ def test_large_conflict_is_cut(agent, person):
     first = result["changes"][0]
     assert (len(first["edits"][0]["columns"]), first["is_incomplete"]) == (32, True)
     assert len(json.dumps(result)) < 20_000 and result["detail"].endswith(" more")
+
+
+def test_edits_from_before_a_restore_are_not_listed(agent, person):
+    by(person, "ann", SHELVE)
+    # A dump keeps the transaction IDs of its server, which the new one has not reached.
+    person.execute("""UPDATE ringfence.changes SET transaction_id = transaction_id + 1000000,
+        changed_at = changed_at - interval '1 minute'; SELECT ringfence.skip_versions()""")
+    seen = position(agent)
+    by(person, "bob", EDIT)
+    [changes] = write(agent, checked(seen), EDIT)["changes"]
+    assert [each["actor"] for each in changes["edits"]] == ["bob"]

@@ -198,3 +198,22 @@ def test_requests_can_share_a_test_transaction(agent):
         seen = write(agent, request(seen))["version"]
         agent.execute("SELECT ringfence.leave();" + edit(1) + edit(2))
         assert write(agent, request(seen))["outcome"] == "stale_version"
+
+
+@pytest.mark.parametrize("has_summary", [False, True])
+def test_rejection_of_a_new_row_names_its_collection_and_the_owners_options(agent, has_summary):
+    agent.execute(
+        "CREATE TABLE history (id serial PRIMARY KEY); SELECT ringfence.protect('history', 'log/{id}')"
+    )
+    append = edit(1) + "INSERT INTO history DEFAULT VALUES"
+
+    result = write(agent, request(version(agent), summary=has_summary), append)
+    assert (result["outcome"], result["scopes"]) == ("out_of_scope", ["log/**"])
+    assert all(word in result["detail"] for word in ("includes log/**", "`parts`", "`exclude`"))
+    assert (
+        write(agent, request(version(agent), "note/1", "log/**", summary=has_summary), append)["outcome"]
+        == OK
+    )
+
+    result = write(agent, request(version(agent), summary=has_summary), OUTSIDE["new child"])
+    assert result["outcome"] == "out_of_scope" and "`parts`" not in result["detail"]

@@ -44,7 +44,8 @@ def test_a_write_conflicts_only_with_an_unseen_change_of_its_row(agent, person, 
     person.execute(change)
     before, result = rows(agent), run(agent, handler, seen)
     assert (result["outcome"], rows(agent)) == (STALE, before)
-    assert result["resource"].startswith("note/~null.comments.") and "new run" in result["detail"]
+    assert result["resource"].startswith("note/~null.comments.")
+    assert "`retry_on_conflict`" in result["detail"] and "own URL" not in result["detail"]
 
     seen = position(agent)
     person.execute(edit(99, "comments") + "INSERT INTO comments VALUES (97, NULL)")

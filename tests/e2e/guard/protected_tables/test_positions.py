@@ -224,7 +224,7 @@ def test_change_under_a_disabled_trigger_conflicts(agent, person, seen):
 def test_write_with_over_64_conflicts_must_be_split(agent, person, seen):
     person.execute("INSERT INTO offers SELECT generate_series(100, 164)")
     result = write(agent, checked(seen), "DELETE FROM offers")
-    assert "split the write" in result["detail"]
+    assert "`retry_on_conflict`, or split the write" in result["detail"] and "URL" not in result["detail"]
 
     direct = [f"{each}={position(agent)}" for each in result["resources"]]
     assert outcome(agent, "DELETE FROM offers WHERE id < 164", seen, *direct) == OK

@@ -219,3 +219,17 @@ def test_a_read_under_another_spelling_resolves_the_conflict_of_its_row(agent, p
 
     assert outcome(agent, handler, seen, early, resource=resource) == STALE
     assert outcome(agent, handler, seen, direct_read(agent, resource), resource=resource) == OK
+
+
+def test_read_whose_response_names_its_resource_gets_no_version_of_a_later_change(agent, person):
+    def finish(started):
+        return agent.execute("SELECT * FROM ringfence.finish_read('note/01', %s)", [started]).fetchone()
+
+    [(seen, started)] = agent.execute("SELECT read_position, started FROM ringfence.begin_read(NULL, true)")
+    [(before,)] = agent.execute("SELECT ringfence.version('note/1')")
+    assert finish(started) == (before, f"note/1={seen},note/1;{before}={seen}")
+
+    person.execute("UPDATE comments SET body = 'new' WHERE note_id = 1")
+    assert finish(started) == (before, f"note/1={seen}")
+    person.execute("SELECT ringfence.skip_versions()")
+    assert finish(started) == (None, f"note/1={seen}")

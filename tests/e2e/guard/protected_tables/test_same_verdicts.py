@@ -6,6 +6,7 @@ those of `api/write.sql`. A failure prints its episode, which can be the whole h
 
 import json
 import os
+import re
 from contextlib import closing
 
 import pytest
@@ -36,7 +37,14 @@ def replaced(function, body):
 NO_COMPACTION = replaced("compact", "RETURN") + replaced("compact_once", "RETURN")
 # `changed` and its header list the caller's outdated copies. With `wrote_nothing`, a conflict may be the
 # handler's own write on a connection that the guard cannot mark.
-NEW_MEMBERS, NEW_HEADER = {"changed", "wrote_nothing"}, "ringfence-changed"
+# The others help a caller to continue after a lost response.
+NEW_MEMBERS = {"changed", "wrote_nothing", "created_resources", "kept_headers"}
+NEW_HEADERS = (["ringfence-changed"], ["ringfence-created"])
+# A 412 now names `retry_on_conflict`, and the 403 for a new row names its collection.
+ADVICE = re.compile(
+    r"; (read each resource|split the write|a write can have only|`~null` marks).*?(?=\. [A-Z]|$)"
+    r"|; acquire a lease that includes .*"
+)
 
 
 def is_allowed(episode, difference):
@@ -44,11 +52,23 @@ def is_allowed(episode, difference):
     return episode.handler == "truncate another table" and ".failure.detail:" in difference
 
 
+def without_advice(item):
+    """Leave out the next step that a rejection advises, and its time."""
+    if isinstance(item, dict):
+        skipped = {"scopes"} if item.get("error") == "out_of_scope" else {"retry_after_ms"}
+        return {name: without_advice(member) for name, member in item.items() if name not in skipped}
+    if isinstance(item, list):
+        return [without_advice(each) for each in item]
+    return ADVICE.sub("", item) if isinstance(item, str) else item
+
+
 def without_news(item):
     if isinstance(item, dict):
         return {name: without_news(member) for name, member in item.items() if name not in NEW_MEMBERS}
     if isinstance(item, list):
-        return [without_news(each) for each in item if not isinstance(each, list) or each[:1] != [NEW_HEADER]]
+        return [
+            without_news(each) for each in item if not isinstance(each, list) or each[:1] not in NEW_HEADERS
+        ]
     return item
 
 
@@ -69,7 +89,8 @@ def wrong_changed(expected, actual):
 
 def faults(history, reference, traces):
     for number, (episode, expected, actual) in enumerate(zip(history, reference, traces, strict=True), 1):
-        found = [*differences(expected, without_news(actual)), *wrong_changed(expected, actual)]
+        found = [*differences(without_advice(expected), without_advice(without_news(actual)))]
+        found += wrong_changed(expected, actual)
         if found := [each for each in found if not is_allowed(episode, each)]:
             yield "\n  ".join([f"episode {number}: {episode}", *found[:8]])
 
@@ -96,7 +117,8 @@ def compare(server, history):
     for episode, first, second in zip(history, upgraded, new, strict=True):
         # On a route that is not protected, only the typed calls store the new header.
         if not found and episode.route not in ("own version", "unprotected effect"):
-            found += [f"between the calls, {episode}: {each}" for each in differences(first, second)]
+            between = differences(without_advice(first), without_advice(second))
+            found += [f"between the calls, {episode}: {each}" for each in between]
     if found:
         pytest.fail("\n".join([f"{len(found)} differences", *found[:20]]), pytrace=False)
     return reference

@@ -156,3 +156,28 @@ def test_without_counters_such_a_write_fails_with_the_remedy(run, superuser):
     with pytest.raises(psycopg.DatabaseError, match="turn track_counts on"):
         write(superuser, request(version(superuser), check_tables=True), UPDATE)
     assert write(superuser, request(version(superuser), check_tables=True))["outcome"] == OK
+
+
+UNDONE = f"SAVEPOINT s; {UPDATE}; ROLLBACK TO s; INSERT INTO stock VALUES (2, 2);"
+
+
+def test_an_insertion_beside_an_undone_update_finishes(run, agent):
+    for kept in (UPDATE, "DELETE FROM stock WHERE id = 1", "UPDATE stock SET n = 0 WHERE id = 2"):
+        assert run(UNDONE + kept)["outcome"] == "action_not_permitted", kept
+    assert run(UNDONE + "SELECT ringfence.check_so_far(); ANALYZE stock")["outcome"] == OK
+
+
+def test_an_undone_update_does_not_hide_that_of_a_row_from_during_the_handler(run, agent, person):
+    with guarded(agent, request(version(agent), check_tables=True)) as result:
+        agent.execute(UNDONE)
+        person.execute("INSERT INTO stock VALUES (3, 3)")
+        agent.execute("UPDATE stock SET n = 0 WHERE id = 3")
+    assert result["outcome"] == "action_not_permitted"
+
+
+def test_excluding_a_table_also_excludes_its_children(run, agent):
+    agent.execute("CREATE TABLE spare () INHERITS (stock); INSERT INTO spare VALUES (7, 7)")
+    handlers = ["UPDATE spare SET n = 0", "TRUNCATE spare"]
+    assert [run(handler)["outcome"] for handler in handlers] == ["action_not_permitted"] * 2
+    agent.execute("SELECT ringfence.exclude('stock')")
+    assert [run(handler)["outcome"] for handler in handlers] == [OK] * 2

@@ -87,6 +87,15 @@ def test_four_hundred_reseeds_fit_32_bits_and_their_steps_vary(database):
     assert STEP <= min(steps) < max(steps) < 5 * STEP and floors[-1] < 2**31
 
 
+def test_rejection_after_a_failover_has_the_time_until_a_renewed_grant_passes(database):
+    fail_over(database)
+    verdict = value(database, "SELECT ringfence.judge(%s)", NOTE.attempt())
+    assert 0 < verdict["retry_after_ms"] <= 6000
+    assert by_judge(
+        database, replace(NOTE, issued_unix_s=int(time.time() + verdict["retry_after_ms"] / 1000 + 0.002))
+    )
+
+
 def test_failover_requires_a_renewed_grant_and_keeps_replays(database):
     for grant in (NOTE, ORDER):
         repeated(database, grant)
