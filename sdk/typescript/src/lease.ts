@@ -179,8 +179,8 @@ export class Lease {
    * That `fetch` is a `guardFetch` without options. For others, pass it in place of the lease, as in
    * `guardFetch(fetch, { read: true })` for a search by POST, or `gatewayFetch(fetch)`.
    *
-   * A write whose response is lost is resent with its key, and its `fetch` throws `OutcomeUnknown` if eight resends do
-   * not show the outcome. It throws `AlreadyWritten` if the write has succeeded, but its response was not stored.
+   * A write whose response is lost is resent with its key, and the call throws `OutcomeUnknown` if eight resends do
+   * not show the outcome. `fetch` throws `AlreadyWritten` if the write has succeeded, but its response was not stored.
    *
    * Throws `WriteRejected` after 32 tries, even if `work` ignores the status. It does so at the first 412 if `work` has
    * not read from that database, or if the write may be built on a draft (see `StepOptions.usesDrafts`).

@@ -105,6 +105,7 @@ export class StepCall {
   /** The request that has taken effect although its response was lost. */
   #lost?: Prepared;
   #hasWritten = false;
+  #hasDroppedRejection = false;
   #staleCondition?: string;
   #failures: Failure[] = [];
   /** Requests take turns, because only the response to one shows whether the next is a second write. */
@@ -165,6 +166,7 @@ export class StepCall {
   /** Lets the step finish without a write, if `retryOnConflict` decides on none after a conflict. */
   dropRejection(request: Prepared): void {
     this.#failures = this.#failures.filter((each) => each.request !== request);
+    this.#hasDroppedRejection = true;
     this.#staleCondition = undefined;
   }
 
@@ -331,6 +333,7 @@ export class StepCall {
     const last = this.#failures.at(-1);
     const entry = await this.#write.settle();
     if (entry.outcome === "done") return;
+    if (entry.outcome === "not_done" && this.#hasDroppedRejection && !last && !this.refusal) return;
     if (last?.error instanceof StepError) throw last.error;
 
     // The cluster knows nothing of a request that has not reached the gateway yet.

@@ -23,6 +23,13 @@ export function markUnsent<T>(error: T): T {
   return error;
 }
 
+const rejections = new WeakSet<Response>();
+
+/** Notes that a server error shows no effect, because it is the response to a write's only copy. */
+export function markRejected(response: Response): void {
+  rejections.add(response);
+}
+
 export function evidenceOfError(error: unknown): Evidence {
   return unsent.has(error as object) ? "rejected" : "unknown";
 }
@@ -49,7 +56,7 @@ export async function evidenceOf(response: Response): Promise<Evidence> {
 
   // The gateway reports an SSH command or MCP tool that failed midway with 422 or 200.
   if (headers.has("Ringfence-State")) return status === 422 || response.ok ? "unknown" : "rejected";
-  if (headers.has("Ringfence-Error")) return "rejected";
+  if (headers.has("Ringfence-Error") || rejections.has(response)) return "rejected";
   return status >= 500 || INCONCLUSIVE_STATUSES.includes(status) ? "unknown" : "rejected";
 }
 

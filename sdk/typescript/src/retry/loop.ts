@@ -30,7 +30,8 @@ const FINAL_REASONS = {
     "read inside the function, with the `fetch` that it is given",
   draft:
     "the write may be built on the result of an earlier step, which another try would not renew; pass " +
-    "`rerunnable: true` to that step, or `usesDrafts: false` to this one if it does not use that result",
+    "`rerunnable: true` to that step, let it read each changed resource at its own URL, and retry the job. Or read " +
+    "inside the function instead, and pass `usesDrafts: false` to this step",
   gateway:
     "another try of `retryOnConflict` would get the same; read the object inside the function. If an earlier step has " +
     "read it, pass `rerunnable: true` to that step, or `usesDrafts: false` to this one if it does not use that result",
@@ -52,6 +53,8 @@ export async function retryOnConflict<T>(
 
     const { conflict } = current;
     const cause: unknown = outcome.status === "rejected" ? outcome.reason : undefined;
+    // The function may have caught this, or not have awaited its write.
+    if (current.unknown && !isFinal(cause)) throw current.unknown;
     if (!conflict || isFinal(cause)) {
       if (outcome.status === "rejected") throw outcome.reason;
       return outcome.value;

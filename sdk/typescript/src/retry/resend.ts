@@ -3,7 +3,7 @@ import { OutcomeUnknown } from "../common/errors.js";
 import { sleep } from "../common/time.js";
 import { isKeyOpen } from "../keys/usage.js";
 import type { Lease } from "../lease.js";
-import { evidenceOfError, problemOf } from "../request/evidence.js";
+import { evidenceOfError, markRejected, problemOf } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import { LOST_STATUSES } from "../request/send.js";
 
@@ -69,6 +69,7 @@ async function verdictOf(response: Response, hasLostCopy: boolean): Promise<"kno
   const { error } = await problemOf(response);
   if (error === "operation_in_progress") return "resend";
   if (!error && !isRecorded && LOST_STATUSES.includes(status)) return "resend";
+  if (error === "busy" && !hasLostCopy && !isRecorded) markRejected(response);
   if (!hasLostCopy || isRecorded || AFTER_KEY_ERRORS.includes(error ?? "")) return "known";
 
   if (status === 503 || status === 429 || error === "busy") return "resend";

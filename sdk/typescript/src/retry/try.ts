@@ -1,6 +1,6 @@
 /** One call of the function that `retryOnConflict` repeats. It has its own reads and writer ID, and at most one write. */
 import { randomBytes } from "node:crypto";
-import { AlreadyWritten, InvalidRequest, StepError } from "../common/errors.js";
+import { AlreadyWritten, InvalidRequest, OutcomeUnknown, StepError } from "../common/errors.js";
 import { copyOf } from "../job/responses.js";
 import type { StepCall } from "../job/step.js";
 import type { Lease } from "../lease.js";
@@ -34,6 +34,8 @@ export class Try implements RunningTry {
   hasEnded = false;
   /** The outcome of its last write, if that is a conflict. */
   conflict?: Conflict;
+  /** Set if its write may have taken effect, although no response has shown that. */
+  unknown?: OutcomeUnknown;
   readonly #positions = new TryPositions(this.id);
   readonly #run: RunReads;
   /** A service without read positions can still have given an ETag. */
@@ -116,7 +118,8 @@ export class Try implements RunningTry {
       return response;
     } catch (error) {
       this.conflict = undefined;
-      this.#mayHaveWritten ||= error instanceof AlreadyWritten || evidenceOfError(error) !== "rejected";
+      this.#mayHaveWritten ||= evidenceOfError(error) !== "rejected";
+      if (this.#mayHaveWritten && error instanceof OutcomeUnknown) this.unknown = error;
       throw error;
     } finally {
       this.#isWriting = false;

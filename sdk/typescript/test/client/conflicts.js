@@ -24,7 +24,7 @@ const saved = respond(200, { "Ringfence-Outcome": "committed" }, "saved");
 const problem = (status, error, members, headers) =>
   respond(
     status,
-    { "Content-Type": "application/problem+json", "Ringfence-Error": error, ...headers },
+    { "Content-Type": "application/problem+json", ...headers },
     JSON.stringify({ error, ...members }),
   );
 const changes = [{ resource: "doc/1", edits: [{ actor: "ann", columns: ["docs.text"] }] }];
