@@ -45,6 +45,7 @@ import {
 } from "./route/route.js";
 import { isSchema } from "./route/schema.js";
 import { SharedApprovals } from "./route/shared-approvals.js";
+import { checkingReads, noteHeaderRead } from "./write/unapproved-reads.js";
 import type { Write } from "./write/write.js";
 
 /** The path at which a service publishes {@link RouteTable.discovery}. */
@@ -393,14 +394,10 @@ export class RouteTable<Context = void> {
     // A route with an effect has declared that it acts outside the database.
     const isUndecided = options.atomic == null && !pipeline.change.effect;
     const undecidedRoute = isUndecided ? `${route.method} ${route.path}` : undefined;
+    const knownHeaders = new Set<string>();
     const endpoint: Endpoint<Context> = async (request, context) => {
       const held = request.response && new HeldResponse(request.response);
-      const headerReads = new HeaderReads(request, options);
-      const respond: Respond = (run) =>
-        headerReads.forbid(
-          async () => (held ? held.run(run) : asResult(await run())),
-          pipeline.change.effect !== undefined,
-        );
+      const headerReads = new HeaderReads(request, options, knownHeaders);
       const added: GuardResponse["headers"] = [["ringfence-retry", `same-key; for_ms=${route.retry.for_ms}`]];
       const validResource = () => validResourceOf(request.params, options);
       let response;
@@ -436,12 +433,20 @@ export class RouteTable<Context = void> {
           disregardsIndependent: independence?.disregardsIndependent,
           failure: wrongSpelling(request.params, options) ?? derived?.failure ?? independence?.failure,
           identity,
-          checkInputs: () => headerReads.check(),
+          undeclared: headerReads,
+          storeResponse: options.storeResponse,
           isShared: this.#approvals.has(route),
           hasShortForms,
           businessKey: options.businessKey?.(command, context),
           ...originOf(request, route.method),
         });
+        const respond: Respond = (run) =>
+          checkingReads(attempt, () =>
+            headerReads.observe(
+              async () => (held ? held.run(run) : asResult(await run())),
+              (name) => noteHeaderRead(attempt, name),
+            ),
+          );
         response = namingResource(await pipeline.execute(attempt, command, context, respond), attempt, route);
       } catch (error) {
         response = rejectionResponse(error, route, validResource);

@@ -1,4 +1,5 @@
 // The handlers of tests/e2e/guard/handler_habits/table.py on Express and `pg`. See the README in that directory.
+import { setTimeout as sleep } from "node:timers/promises";
 import express from "express";
 import pg from "pg";
 import { Guard, guardRoutes } from "ringfence/express";
@@ -85,6 +86,15 @@ const HABITS = {
     await transact(db, (tx) => edit(tx, id));
     res.status(422);
   },
+  slow_provider: (db, id) =>
+    withClient(db, async (client) => {
+      await inTransaction(client, async (tx) => {
+        await tx.query("SET idle_in_transaction_session_timeout = '1s'");
+        await edit(tx, id);
+      });
+      await sleep(1200);
+      await client.query("RESET idle_in_transaction_session_timeout");
+    }),
   async pool_helper(db, id) {
     await read(db, id);
     await pool.query("INSERT INTO fees VALUES ($1)", [id]);
@@ -117,6 +127,11 @@ async function handler(req, res) {
   res.json({});
 }
 
+async function copy(req, res) {
+  await dbOf(req).query("INSERT INTO orders VALUES ($1, $2)", [-req.params.id, req.get("X-Account") ?? "none"]);
+  res.set("Cache-Control", "no-store").json({});
+}
+
 const app = express().use(express.json());
 app.get("/orders/:id", (_req, res) => res.json({}));
 app.get("/orders/:id/seen", ({ params: { id } }, res) =>
@@ -134,6 +149,9 @@ if (guard) {
     await dbOf(req).query("SELECT take_fee($1)", [req.params.id]);
     res.json({});
   });
+  const copying = { resource: "copy/{id}", action: "copy", protected: true };
+  routes.patch("/copies/:id", copying, copy);
+  routes.patch("/stored-copies/:id", { ...copying, storeResponse: true }, copy);
   routes.patch("/orders/:id/:habit", ROUTE, handler);
 } else app.patch("/orders/:id/:habit", handler);
 app.listen(Number(process.env.PORT), "127.0.0.1");

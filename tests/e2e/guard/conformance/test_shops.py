@@ -1,6 +1,7 @@
 """Denials and concurrent jobs on protected tables, with a real cluster and the same shop in each language."""
 
 import json
+import math
 import sys
 import threading
 import uuid
@@ -211,6 +212,54 @@ def test_a_job_gets_a_creation_approved_that_only_its_row_shows(cluster, shop, c
     assert operation["summary"]["title"].startswith("Create 1 resource in product")
     approver.call("POST", f"{path}/approve", {"fingerprint": approval["fingerprint"]})
     assert create() == 200 and len(shop.rows()[0]) == len(before[0]) + 1
+
+
+def test_a_job_gets_a_header_approved_that_only_the_handler_reads(cluster, shop, cleanup):
+    if shop.language == "rust":
+        pytest.skip("the extractors of a handler show whether it reads headers")
+    set_rules(cluster, {"scope": "product/*", "approval": "per_operation"})
+    client = cleanup.enter_context(ringfence.Client(cluster.urls, cluster.role("orchestrator").token))
+    approver = cluster.role("approver")
+
+    def approved_commands(product):
+        """Run a job to its end, and return the commands for which it has asked."""
+        job = client.assign_job(f"{shop.language}-header-{product}", [f"product/{product}/**"])
+        url, commands = f"{shop.url}/products/{product}", []
+
+        def edit():
+            auth, headers = ringfence.GuardAuth(), AGENT | {"X-Factor": "3"}
+            HTTP.get(url, headers=AGENT, auth=auth)
+            return HTTP.put(url, headers=headers, json={"cents": 2}, auth=auth).raise_for_status().json()
+
+        with client.take(job) as lease:
+            for _ in range(3):
+                try:
+                    lease.step("edit", edit)
+                    break
+                except ringfence.ApprovalPending as pending:
+                    approval = approver.call("GET", path := f"/v1/approvals/{pending.approvals[0]}")
+                commands.append(approver.call("GET", f"/v1/operations/{approval['operation_id']}")["command"])
+                approver.call("POST", f"{path}/approve", {"fingerprint": approval["fingerprint"]})
+        assert value(shop.db, f"SELECT cents FROM products WHERE id = {product}") == 6
+        return commands
+
+    with_header = {"body": {"cents": 2}, "headers": {"x-factor": "3"}}
+    assert approved_commands(shop.add_product()) == [{"cents": 2}, with_header]
+    assert approved_commands(shop.add_product()) == [with_header]
+
+
+def test_a_failover_is_followed_by_the_time_until_a_renewed_grant_passes(cluster, shop):
+    set_rules(cluster)
+    in_a_minute = "(extract(epoch FROM now()) + 60) * 1000"
+    shop.db.execute(f"UPDATE ringfence.history SET failover_unix_ms = {in_a_minute}")
+    try:
+        busy = shop.write("POST", "/products", cluster.run().acquire("products/new", "optimistic"))
+    finally:
+        shop.db.execute("UPDATE ringfence.history SET failover_unix_ms = DEFAULT")
+
+    assert (outcome(busy), busy.json()["field"]) == ((503, "busy"), "grant")
+    wait_ms = busy.json()["retry_after_ms"]
+    assert 1000 < wait_ms <= 66000 and int(busy.headers["Retry-After"]) == math.ceil(wait_ms / 1000)
 
 
 def test_a_receipt_ends_an_outdated_approval_and_shows_who_changed_what(cluster, shop, cleanup):

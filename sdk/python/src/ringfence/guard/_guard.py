@@ -449,7 +449,8 @@ class Guard:
         tokens = ((GRANT, "ringfence-grant"), (APPROVAL, "ringfence-approval"))
         if any(self._keys.lacks_key(kind, request.headers.get(header)) for kind, header in tokens):
             await db.blocking(self._keys.refetch)
-        return Attempt(self._keys, route, request, needs_account=bool(self._agent))
+        known_headers = self._services.read_headers.setdefault((route.resource, route.action), set())
+        return Attempt(self._keys, route, request, known_headers, needs_account=bool(self._agent))
 
     def _start_for_request(self) -> None:
         if self._agent and not self._background:

@@ -204,6 +204,7 @@ def guard_router(
     options: Mapping[Selector, Mapping[str, Any]] | None = None,
     direct: bool | Collection[type] = False,
     summary: bool = False,
+    store_response: bool = False,
     using: str = DEFAULT_DB_ALIAS,
 ) -> None:
     """Guard the writes of all view sets with `positions`, under the resources of `protect_models`.
@@ -221,13 +222,14 @@ def guard_router(
             act outside the database. To open a search, list it both here and in `unguarded`.
         options: The `resource`, the `action` or the options of `Route`, for a view set or a pair.
         direct: The view sets whose `retrieve` shows all of its resource in every API version, or `True` for
-            all of them. An agent's read then resolves a conflict, and has an ETag if its URL has the key.
+            all of them. An agent's read then resolves a conflict, and has an ETag.
         summary: Whether approvers see what each write changes. This promises that a rollback undoes all that
             the handlers do. A bulk write then waits only if a row that it changes needs approval.
+        store_response: Whether responses may be stored for retries despite `Cache-Control: no-store`.
         using: The database.
     """
     view_sets = ViewSets(routers, exclude, options or {}, direct, summary, using)
-    view_sets.guard(functools.partial(guarded, guard, using=using))
+    view_sets.guard(functools.partial(guarded, guard, using=using, store_response=store_response))
     guard._services.uses_positions = True
 
 

@@ -56,6 +56,7 @@ def guard_router(
     models: "ProtectedModels",
     database: Any,
     summary: bool = False,
+    store_response: bool = False,
     exclude: Collection[str] = (),
     options: Mapping[str, Mapping[str, Any]] | None = None,
     direct: Mapping[str, str | None] | None = None,
@@ -76,6 +77,7 @@ def guard_router(
             `scope`, pass the same `Depends(…)`. The guard resolves it only for agents.
         summary: Whether approvers see what each write changes. This promises that a rollback undoes all that
             the handlers do.
+        store_response: Whether responses may be stored for retries despite `Cache-Control: no-store`.
         exclude: The routes to leave closed, such as `"POST /products/{id}/image"`. List those that act
             outside the database.
         options: The `resource`, the `action` or the options of `Route`, for routes written as in `exclude`.
@@ -88,7 +90,8 @@ def guard_router(
         raise ConfigurationError(f"invalid database={database!r}; pass the dependency that opens a session")
 
     fastapi_patches.wrap_dependencies()
-    Routers(guard, routers, models, database, summary, exclude, options or {}, direct or {}).guard()
+    shared: RouteOptions = {"summary": summary, "store_response": store_response}
+    Routers(guard, routers, models, database, shared, exclude, options or {}, direct or {}).guard()
     guard._services.uses_positions = True
 
     for app in routers:

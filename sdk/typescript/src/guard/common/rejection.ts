@@ -16,6 +16,8 @@ export class Rejection extends Error {
   readonly code: RejectionCode;
   /** Further members of the response body. */
   readonly members: Record<string, unknown>;
+  /** @internal Further headers of the response. */
+  headers: [string, string][] = [];
 
   /** The caller sees `detail` and `members`, such as `{ field: "artifact" }`. */
   constructor(code: RejectionCode, detail: string, members: Record<string, unknown> = {}) {

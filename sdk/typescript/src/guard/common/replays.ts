@@ -18,6 +18,12 @@ export const RESOURCE_HEADER = "ringfence-resource";
 /** Lists the existing resources that a write has changed. */
 export const CHANGED_HEADER = "ringfence-changed";
 
+/** Lists the resources that a write has created. */
+export const CREATED_HEADER = "ringfence-created";
+
+/** Describes the undeclared headers that the handler has read. It is stored as the route is. */
+export const READS_HEADER = "ringfence-reads";
+
 /** Cookies, credentials and request IDs apply only to the first request. */
 export const STORED_HEADERS = [
   "cache-control",
@@ -55,10 +61,11 @@ function segmentsOf(text: string): string[] {
 }
 
 /** Returns whether a body must not be stored. An error issues no credential, but may name the field. */
-export function isConfidential({ status, headers, body }: GuardResponse): boolean {
+export function isConfidential({ status, headers, body }: GuardResponse, ignoresNoStore = false): boolean {
   if (status >= 400 || body.length === 0) return false;
   const directives = headers.flatMap(([name, value]) => (name === "cache-control" ? value.split(",") : []));
-  return directives.some((each) => each.trim().toLowerCase() === "no-store") || hasCredential(body);
+  const isMarked = directives.some((each) => each.trim().toLowerCase() === "no-store");
+  return (isMarked && !ignoresNoStore) || hasCredential(body);
 }
 
 export function storedHeaders(
@@ -76,15 +83,21 @@ export function storedHeaders(
 
 /** Removes the pairs that a guard of any language stores for its own use. */
 export function sentHeaders(stored: [string, string][]): [string, string][] {
-  const sent = [RESOURCE_HEADER, POSITION_HEADER, CHANGED_HEADER, ...STORED_HEADERS];
+  const sent = [RESOURCE_HEADER, POSITION_HEADER, CHANGED_HEADER, CREATED_HEADER, ...STORED_HEADERS];
   return stored.filter(([name]) => !name.startsWith("ringfence-") || sent.includes(name));
 }
 
-/** Turns the replay of another route's response into a refusal. */
-export function checkRoute(verdict: Verdict, route: string | undefined): Verdict {
+/** Turns a replay into a refusal if the response is another route's, or if its handler has read other headers. */
+export function checkReplay(
+  verdict: Verdict,
+  route: string | undefined,
+  undeclared?: { matches(summary: string): boolean },
+): Verdict {
   if (verdict.verdict !== "done") return verdict;
   const { headers, outcome, state } = verdict;
-  if (outcome === "replayed" && (new Map(headers).get(ROUTE_HEADER) ?? route) !== route) {
+  const stored = new Map(headers);
+  const isOtherRoute = (stored.get(ROUTE_HEADER) ?? route) !== route;
+  if (outcome === "replayed" && (isOtherRoute || undeclared?.matches(stored.get(READS_HEADER) ?? "") === false)) {
     return { verdict: "refused", error: "fingerprint_conflict", state };
   }
   return verdict;

@@ -4,7 +4,7 @@ import { POSITION_HEADER } from "./headers.js";
 import { encodeBody, isBinary } from "./payload.js";
 import { type Version, versionText } from "./preconditions.js";
 import type { Rejection } from "./rejection.js";
-import { CHANGED_HEADER, RESOURCE_HEADER, ROUTE_HEADER } from "./replays.js";
+import { CHANGED_HEADER, CREATED_HEADER, RESOURCE_HEADER, ROUTE_HEADER } from "./replays.js";
 
 /** The value that a handler returns. */
 export interface WriteResult {
@@ -70,10 +70,11 @@ export function withPosition(response: GuardResponse, position: string | undefin
   return { ...response, headers: [...others, [POSITION_HEADER, position]] };
 }
 
-/** Gives a response the list of its write's changes, in place of one from a nested write. */
-export function withChanged(response: GuardResponse, changed?: string): GuardResponse {
-  const headers = response.headers.filter(([name]) => name !== CHANGED_HEADER);
+/** Gives a response the lists of its write's changes, in place of those from a nested write. */
+export function withChanges(response: GuardResponse, changed?: string, created?: string): GuardResponse {
+  const headers = response.headers.filter(([name]) => name !== CHANGED_HEADER && name !== CREATED_HEADER);
   if (changed) headers.push([CHANGED_HEADER, changed]);
+  if (created) headers.push([CREATED_HEADER, created]);
   return { ...response, headers };
 }
 
@@ -141,6 +142,7 @@ export function changedFields({ changed = [] }: WriteResult): string[] {
 export function encodeRejection(rejection: Rejection, members: object = {}): GuardResponse {
   const problem: Record<string, unknown> = { ...rejection.toJSON(), ...members };
   const headers = Object.entries({ "content-type": "application/problem+json", "cache-control": "no-store" });
+  headers.push(...rejection.headers);
   if (rejection.status === 401) headers.push(["www-authenticate", "Ringfence-Grant"]);
   if (typeof problem.retry_after_ms === "number") {
     headers.push(["retry-after", String(Math.ceil(problem.retry_after_ms / 1000))]);

@@ -44,6 +44,12 @@ export interface Refusal {
   what?: string;
   withdrawn?: boolean;
   failover?: boolean;
+  /** After a failover, the time until a renewed grant can pass. */
+  retry_after_ms?: number;
+  /** The headers that outlast a response which is not stored. */
+  kept_headers?: [string, string][];
+  /** Whether the conflict is with a change from before the latest read, because the body is older. */
+  same_body?: true;
   policy?: boolean;
   /** The reason for a freeze. */
   frozen?: string;
@@ -108,7 +114,7 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   if (refusal.rejection) return refusal.rejection;
   if (refusal.failover) {
     const detail = "the database has failed over or restarted; retry with the grant of the next renewal";
-    return new Rejection("busy", detail, { field: "grant" });
+    return new Rejection("busy", detail, { field: "grant", retry_after_ms: refusal.retry_after_ms ?? 1000 });
   }
   if (refusal.frozen) {
     const advice = "after `ringfence unfreeze`, retry with the grant of the next renewal";
@@ -136,6 +142,7 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
     Object.assign(members, claimMembers(attempt), summaryMembers(refusal));
   }
   if (refusal.changes) members.changes = refusal.changes;
+  if (refusal.same_body) members.same_body = true;
   if (refusal.columns) members.columns = refusal.columns;
   if (refusal.scopes) members.scopes = refusal.scopes;
   if (error === "outcome_unknown") members.state = "unknown";
@@ -143,7 +150,8 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
     members.state = "running";
     members.retry_after_ms = Math.min(Math.max(refusal.left_ms ?? 1000, 100), 1000);
   }
-  return new Rejection(error, refusal.detail ?? detail(refusal), members);
+  const rejection = new Rejection(error, refusal.detail ?? detail(refusal), members);
+  return Object.assign(rejection, { headers: refusal.kept_headers ?? [] });
 }
 
 function detail({ error, what, withdrawn, newer, other_cluster, other_account }: Refusal): string {

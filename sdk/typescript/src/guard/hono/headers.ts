@@ -2,13 +2,13 @@
 import type { Context } from "hono";
 import { watchMembers } from "../route/header-reads.js";
 
-/** Reports the reads of these headers, until the result is called. */
+/** Reports the reads of these headers and of absent ones, until the result is called. */
 export function watchHeaders({ req }: Context, names: string[], note: (name: string) => void): () => void {
   const { headers } = req.raw;
   const header = req.header.bind(req);
   const copies: (() => void)[] = [];
   const watched = (read: (name: string) => unknown) => (name: string) => {
-    if (names.includes(name.toLowerCase())) note(name.toLowerCase());
+    note(name.toLowerCase());
     return read(name);
   };
 

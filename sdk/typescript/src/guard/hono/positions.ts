@@ -1,11 +1,10 @@
 /** The read positions in Hono's responses. */
 import type { Env, Hono } from "hono";
-import { POSITION_HEADER } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
 import { RESOURCE_HEADER } from "../common/replays.js";
 import { encodeRejection } from "../common/response.js";
-import { addVary, changeHeaders, forbidStoring, isRead } from "../protection/caching.js";
-import { OUTCOME_HEADER, type ReadPositions } from "../protection/positions.js";
+import { addVary, changeHeaders, isRead } from "../protection/caching.js";
+import type { ReadPositions } from "../protection/positions.js";
 import type { RequestHead } from "../route/undeclared.js";
 
 const arrived = new WeakSet<Request>();
@@ -48,20 +47,15 @@ async function withPosition(
   marked: object,
   serve: () => Response | Promise<Response>,
 ): Promise<Response> {
-  const positionFor = await positions.take(head, marked);
-  if (positionFor instanceof Rejection) {
-    const { status, headers, body } = encodeRejection(positionFor);
+  const arrival = await positions.take(head, marked);
+  if (arrival instanceof Rejection) {
+    const { status, headers, body } = encodeRejection(arrival);
     return new Response(new Uint8Array(body), { status, headers });
   }
 
   const original = await serve();
-  const position = positionFor(original.status, original.headers.get(RESOURCE_HEADER));
-  // The response of a guarded write must not advance its caller.
-  if (!position || original.headers.has(OUTCOME_HEADER)) return original;
-  return changeHeaders(original, (headers) => {
-    headers.set(POSITION_HEADER, position);
-    forbidStoring(headers);
-  });
+  await arrival.finish(original.status, original.headers.get(RESOURCE_HEADER));
+  return changeHeaders(original, (headers) => arrival.addTo(original.status, headers));
 }
 
 /** A copy would cost each person's read the server's fast path. */

@@ -65,7 +65,7 @@ export function changeHeaders(original: Response, change: (headers: Headers) => 
   return response;
 }
 
-function pairsOf(headers: object): [string, OutgoingHttpHeader][] {
+export function pairsOf(headers: object): [string, OutgoingHttpHeader][] {
   if (!Array.isArray(headers)) return Object.entries(headers) as [string, string][];
   if (Array.isArray(headers[0])) return headers as [string, string][];
   const list = headers as string[];

@@ -5,8 +5,6 @@
  * already loaded, which the response does not show.
  */
 import type { ServerResponse } from "node:http";
-import { isResourceId } from "../../common/names.js";
-import { POSITION_HEADER } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
 import { RESOURCE_HEADER } from "../common/replays.js";
 import { isOutage } from "../database/database.js";
@@ -14,14 +12,13 @@ import type { Guard } from "../guard.js";
 import { hasGuardHeader } from "../route/accounts.js";
 import { LOOKUP_HEADER } from "../route/lookup.js";
 import type { RequestHead } from "../route/undeclared.js";
-import { addVary, beforeHeaders, forbidStoring, isRead } from "./caching.js";
-import { tableCheck } from "./read-tables.js";
+import { Arrival } from "./arrival.js";
+import { addVary, beforeHeaders, isRead } from "./caching.js";
+import { beforeOutput } from "./late-headers.js";
 import { type DirectRead, type ReadStart, beginDirectRead, readPosition } from "./reads.js";
 
 /** The gateway asks with a header that does not get an undeclared POST rejected. */
 const WANT_HEADER = "want-ringfence-read-position";
-export const OUTCOME_HEADER = "ringfence-outcome";
-const ABSENT = [404, 410];
 
 const NO_ARRIVALS =
   "the route checks positions, but the guard does not see the application's reads; give `guardRoutes` the " +
@@ -29,12 +26,6 @@ const NO_ARRIVALS =
 const SEVERAL_DATABASES =
   "the routes that use read positions are in several databases; in all but one, pass `positions: false` to each " +
   "protected route, and remove `direct`";
-const UNNAMED =
-  "a read is not direct, because neither its URL nor its response names a resource; set the response's " +
-  "`Ringfence-Resource` to an ID such as `product/7`";
-
-/** Returns the header's value for a response with this status and `Ringfence-Resource`, if it gets one. */
-export type PositionFor = (status: number, named: unknown) => string | undefined;
 
 /** The resource of a direct read, or `true` if its response names it. */
 export type Shown = string | true;
@@ -139,10 +130,9 @@ export class ReadPositions {
     head: RequestHead,
     request: object,
     shown = this.#shownBy(head),
-  ): Promise<PositionFor | Rejection> {
+  ): Promise<Arrival | Rejection> {
     const engines = [...this.#guards].map(({ engine }) => engine);
     const { report } = engines[0]!;
-    const isGet = head.method === "GET";
     const direct = this.#begin(head, request, shown);
     let starts;
     try {
@@ -161,26 +151,16 @@ export class ReadPositions {
       return new Rejection("internal", SEVERAL_DATABASES);
     }
 
-    const position = positions.sort()[0]!;
-    const directFor = direct && directHeader(direct, starts[0]!, position, request);
-    return (status, named) => {
-      const hasContent = status < 400 || (isGet && ABSENT.includes(status));
-      return directFor?.(status, named) ?? (hasContent ? position : undefined);
-    };
+    return new Arrival(positions.sort()[0]!, head.method === "GET", starts[0]!, request, direct);
   }
 
   /** Does the same, and adds the position to a response when its status is known. */
   async addTo(res: ServerResponse, head: RequestHead, shown?: Shown): Promise<Rejection | undefined> {
-    const positionFor = await this.take(head, head, shown);
-    if (positionFor instanceof Rejection) return positionFor;
+    const arrival = await this.take(head, head, shown);
+    if (arrival instanceof Rejection) return arrival;
 
-    beforeHeaders(res, (status, headers) => {
-      const position = positionFor(status, headers.get(RESOURCE_HEADER));
-      // The response of a guarded write must not advance its caller's position.
-      if (!position || headers.get(OUTCOME_HEADER) !== undefined) return;
-      headers.set(POSITION_HEADER, position);
-      forbidStoring(headers);
-    });
+    beforeHeaders(res, (status, headers) => arrival.addTo(status, headers));
+    if (arrival.isNamedByResponse) beforeOutput(res, RESOURCE_HEADER, (status, named) => arrival.finish(status, named));
     return undefined;
   }
 
@@ -211,32 +191,4 @@ async function startOf({ engine, resource, start }: DirectRead): Promise<ReadSta
     engine.report(`failed to take the version of ${resource} for its direct read`, error);
     return withoutVersion;
   }
-}
-
-/** Returns a function that gives a response its header, if it turns out to be a direct read. */
-function directHeader(
-  { engine, resource }: DirectRead,
-  { version, direct_header: header, families }: ReadStart,
-  position: string,
-  request: object,
-): PositionFor {
-  const hasReadAll = tableCheck(engine, families!, request);
-  if (resource === undefined) {
-    return (status, named) => {
-      if (status !== 200) return undefined;
-      if (typeof named === "string" && isResourceId(named)) {
-        return hasReadAll(named) ? `${named}=${position}` : undefined;
-      }
-      engine.warnOnce(UNNAMED);
-      return undefined;
-    };
-  }
-
-  // A wrong parent in the URL, a permission filter or a soft delete gives 404 for a row that exists.
-  const isAbsent = header !== null && version === null;
-  return (status) => {
-    const isShown = status === 200 ? hasReadAll(resource) : isAbsent && ABSENT.includes(status);
-    if (!isShown) return undefined;
-    return version === null ? `${resource}=${position}` : header!;
-  };
 }

@@ -9,7 +9,12 @@ export interface ReadStart {
   version: number | null;
   direct_header: string | null;
   families: Family[] | null;
+  /** The argument of `finish_read`, if only the response will name the resource. */
+  started: string | null;
 }
+
+/** The version of a direct read's resource when its request arrived, and the header with that version. */
+export type ReadVersion = Pick<ReadStart, "version" | "direct_header">;
 
 /** A direct read that has begun. Its `resource` is undefined if the response names it. */
 export interface DirectRead {
@@ -31,6 +36,10 @@ export function beginDirectRead(engine: Engine, resource?: string): DirectRead {
   // The read may begin before anything waits for it.
   start.catch(() => undefined);
   return { engine, resource, start };
+}
+
+export function finishRead({ pool }: Engine, resource: string, started: string): Promise<ReadVersion> {
+  return ask(pool, call("ringfence.finish_read", { resource, started }));
 }
 
 function beginRead({ pool }: Engine, named: Arguments): Promise<ReadStart> {

@@ -73,10 +73,10 @@ export async function readCommand<Command, Context>(
   const { listed, validated } = commandHeaders(request, options);
   const cookies = declared(request.declared?.cookies, options);
   const unreadMembers = members.map((member) => JSON.stringify(member)).sort();
-  const formOf = (marks: Marks, extra: Parameter[], route?: string) => {
+  const formOf = (marks: Marks, extra: Parameter[], route?: string, undeclared: [string, string][] = []) => {
     const added = {
       headers: objectOf([
-        ...validated.map(([name, value]) => [name, marks.declared(value, name)] as const),
+        ...[...validated, ...undeclared].map(([name, value]) => [name, marks.declared(value, name)] as const),
         ...listed.map(([name, value]) => [name, marks.listed(value, name)] as const),
       ]),
       cookies: objectOf(cookies.map(([name, value]) => [name, marks.secret(value)])),
@@ -88,7 +88,7 @@ export async function readCommand<Command, Context>(
 
   const all = [...missing, ...unstated];
   const identity: Identity = {
-    current: (route) => formOf(CURRENT, all, route),
+    current: (route, undeclared) => formOf(CURRENT, all, route, undeclared),
     // Fastify's schemas now list some headers that were declared before.
     earlier: () => [formOf(EARLIER, all), formOf({ ...EARLIER, listed: digested }, all)],
   };

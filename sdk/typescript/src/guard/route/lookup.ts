@@ -34,7 +34,14 @@ interface Found {
   fenced: boolean;
   records: Record<
     string,
-    { state: string; status: number | null; headers: [string, string][] | null; body: string | null }
+    {
+      state: string;
+      status: number | null;
+      headers: [string, string][] | null;
+      body: string | null;
+      /** The headers that a record shows without its response. */
+      kept_headers?: [string, string][];
+    }
   >;
 }
 
@@ -112,7 +119,10 @@ export class Lookups {
 
     // Another server or a copy may have taken the database's place since the start.
     this.id = description.guard_id ?? this.id;
-    for (const record of Object.values(found.records)) record.headers &&= sentHeaders(record.headers);
+    for (const record of Object.values(found.records)) {
+      record.headers = record.kept_headers ?? (record.headers && sentHeaders(record.headers));
+      delete record.kept_headers;
+    }
     return found;
   }
 

@@ -96,15 +96,19 @@ export class People {
     }
 
     if (verdict.verdict === "refused") return encodeRejection(rejectionFor(verdict));
-    if (verdict.verdict === "permitted") return (response) => this.#end(verdict, response);
+    if (verdict.verdict === "permitted") return (response) => this.#end(verdict, response, options.storeResponse);
     const { status, headers, body, outcome } = verdict;
     return withOutcome({ status, headers: sentHeaders(headers), body: Buffer.from(body, "base64") }, outcome);
   }
 
-  async #end(permission: Permission, { status, headers = [], body }: Partial<GuardResponse>): Promise<void> {
+  async #end(
+    permission: Permission,
+    { status, headers = [], body }: Partial<GuardResponse>,
+    storeResponse?: boolean,
+  ): Promise<void> {
     const { engine } = this.guard;
     const response = permission.attempt && status && body ? { status, headers, body } : undefined;
-    const stored = storedResponse(response, engine.settings);
+    const stored = storedResponse(response, engine.settings, storeResponse);
     const end = call("ringfence.end_personal_effect", {
       verdict: JSON.stringify(permission),
       of_status: status ?? null,

@@ -28,7 +28,7 @@ export interface GuardRequest {
   query?: object;
   /** Inputs that the route declares with the framework's own validation. They become part of the command. */
   declared?: { headers?: object; cookies?: object; query?: string[] };
-  /** @internal Reports the reads of these headers until its result is called. Default: those from `headers`. */
+  /** @internal Reports the reads of these headers, and of absent ones, until its result is called. Default: those from `headers`. */
   watchHeaders?: (names: string[], note: (name: string) => void) => () => void;
   /** The response, if the handler can reach it. Output of the handler is then held back until the commit. */
   response?: ServerResponse;

@@ -50,7 +50,7 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
    * library such as Zod, whose issues give `400 invalid_field`. Default: the body.
    */
   command?: ((body: unknown, req: Context) => Command | Promise<Command>) | StandardSchema<Command>;
-  /** Headers that change the effect, and so are part of the fingerprint. The write fails if it reads another that may. */
+  /** Headers that change the effect, and so are part of the fingerprint. The guard adds any other that it sees the handler read. */
   commandHeaders?: string[];
   /** Query parameters that the route accepts. Those that are sent are part of the fingerprint. */
   query?: string[];
@@ -81,6 +81,11 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
    * but once the handler has committed twice, the route refuses agents until you choose.
    */
   atomic?: boolean;
+  /**
+   * Declares that a response may be stored for retries although it has `Cache-Control: no-store`. One with a credential,
+   * or above the size limit, is still not stored. Default: false.
+   */
+  storeResponse?: boolean;
 }
 
 /** The options of a route that writes to the guard's database. */
@@ -185,6 +190,7 @@ const COMMON_KINDS: Record<keyof CommonRouteOptions<unknown, unknown>, Kind> = {
   conflicts: "string",
   retryForMs: "number",
   atomic: "boolean",
+  storeResponse: "boolean",
   previews: "boolean",
   strictKeys: "boolean",
   rawBody: "boolean",

@@ -14,7 +14,7 @@ import { type Expected, hasPrecondition, MissingVersion, parseExpected } from ".
 import { Rejection } from "../common/rejection.js";
 import type { Further } from "../route/further.js";
 import type { PositionOptions } from "../route/position-options.js";
-import { type Identity, identify } from "./identity.js";
+import { type Identity, type UndeclaredHeaders, identify } from "./identity.js";
 
 const MAX_BUSINESS_KEY_BYTES = 255;
 
@@ -51,6 +51,7 @@ export interface Change {
   resource: string;
   action: string;
   identity: Identity;
+  undeclared?: UndeclaredHeaders;
   /** Whether another route has the same resource and action, so that an approved command must name its own. */
   isShared?: boolean;
   checkPositions?: true | "direct";
@@ -64,6 +65,8 @@ export interface Change {
   alone?: boolean;
   /** Whether the handler runs before an approval, so that the request for it has a summary. */
   summary?: boolean;
+  /** Whether the response may be stored despite `Cache-Control: no-store`. */
+  storeResponse?: boolean;
   /** The application's name for the caller. */
   account?: string;
   /** The framework's request. */
@@ -81,8 +84,6 @@ export interface Change {
   route?: string;
   routeId?: string;
   routeName?: string;
-  /** Throws if the handler has used an input that its command lacks. */
-  checkInputs?: () => void;
   /** On the clock of `performance.now()`. */
   arrivedAt?: number;
   /** Set if the effect is outside the database. */
@@ -99,6 +100,11 @@ export interface Attempt extends Credentials, Change {
   /** The database's key for the credentials in a command. It is read only if there are any. */
   commandKey?: Buffer;
   lacksKey?: boolean;
+  mayNeedApproval?: boolean;
+  /** The undeclared headers that the command has. */
+  addedHeaders?: string[];
+  /** Set once the handler has read a header that the approved command lacks. The write must not commit. */
+  unapprovedRead?: Error;
   /** The alternatives for `command` and `fingerprint`, if there is a short form. */
   forms?: { full: Form; short: Form };
 }
@@ -180,6 +186,7 @@ export function buildAttempt(credentials: Credentials, change: Change): Attempt 
     businessKey:
       change.businessKey === undefined ? undefined : encodeBusinessKey([change.businessKey].flat()),
     isShared: change.isShared && hasRules(credentials.grant),
+    mayNeedApproval: credentials.approval !== undefined || hasRules(credentials.grant),
     command: undefined,
     fingerprint: "",
   });

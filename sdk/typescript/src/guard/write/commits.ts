@@ -56,7 +56,7 @@ export class HandlerCommits implements Committer {
   async prepare(): Promise<(() => Promise<void>) | undefined> {
     const state = await this.record.prepareCommit(this.db);
     if (state === undefined) return undefined;
-    this.attempt.checkInputs?.();
+    if (this.attempt.unapprovedRead) throw this.attempt.unapprovedRead;
     await this.check?.();
     if (this.attempt.preview) throw new PreviewEnd();
 

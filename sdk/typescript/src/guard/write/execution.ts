@@ -34,7 +34,7 @@ import { enterEitherForm } from "../upgrade/short-form.js";
 import type { Attempt } from "./attempt.js";
 import { type Failure, HandlerCommits, PreviewEnd, prepareTransaction } from "./commits.js";
 import { type HandlerServices, type Usage, runHandler } from "./handler.js";
-import { identify, storedFingerprints } from "./identity.js";
+import { identify, storedFingerprints, withReadHeaders } from "./identity.js";
 import type { RecentWrites } from "./recent.js";
 import {
   type Ending,
@@ -399,7 +399,9 @@ export class Execution {
       await this.db.query("ROLLBACK TO ringfence_preview");
       this.isUndone = true;
     }
-    const { command, fingerprint, resource, action } = this.attempt;
+    const { resource, action } = this.attempt;
+    // The seal of a summary is only valid for the admitted command.
+    const { command, fingerprint } = refused?.members.summary ? this.attempt : withReadHeaders(this.attempt);
     const body = {
       command,
       fingerprint,
@@ -429,13 +431,14 @@ export class Execution {
     return this.attempt.expected?.versions.toSorted((a, b) => Number(BigInt(a) - BigInt(b))).at(-1);
   }
 
-  #withFields({ code, message, members }: Rejection, changed: string[] | null): Rejection {
+  #withFields({ code, message, members, headers }: Rejection, changed: string[] | null): Rejection {
     const { resource } = this.attempt;
-    return new Rejection(code, message, {
+    const rejection = new Rejection(code, message, {
       resource,
       changed_fields: changed?.length ? changed : undefined,
       ...members,
     });
+    return Object.assign(rejection, { headers });
   }
 
   #receipt(decision: Decision): Step[] {

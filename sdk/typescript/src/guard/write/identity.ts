@@ -1,21 +1,32 @@
 /** The forms of a command, and the choice of the one whose fingerprint identifies an attempt. */
 import { createHmac, randomBytes } from "node:crypto";
 import { fingerprint } from "../../common/fingerprint.js";
-import { Secret, conceal } from "../common/credentials.js";
+import { Secret, conceal, isCredentialHeader } from "../common/credentials.js";
 import { Rejection } from "../common/rejection.js";
 import { wasCredentialName } from "../upgrade/credential-names.js";
 import type { Attempt } from "./attempt.js";
 
 /** A command, together with the inputs that it does not account for. */
 export interface Identity {
-  /** Returns it with its credentials marked or in plain text, and with the name of its route if one is given. */
-  current(route?: string): unknown;
+  /** Returns it with its credentials marked or in plain text, and with the name of its route and further headers if given. */
+  current(route?: string, undeclared?: [name: string, value: string][]): unknown;
   /** Returns the forms that it had before 0.2.0. */
   earlier(): unknown[];
   /** The command without the parameters whose values occur in it, if there are any. */
   shortForm?: { command: unknown };
 }
 
+/** The headers of a request that its route does not declare, and that may change its effect. */
+export interface UndeclaredHeaders {
+  sent: ReadonlyMap<string, string>;
+  /** Returns those among them that the route's handler is known to read. */
+  knownNames(): string[];
+  /** Returns the text to store with the response: a digest of those that the handler has read, and their names. */
+  summary(): string | undefined;
+  matches(summary: string): boolean;
+}
+
+const MAX_SUBSETS = 256;
 const LACKS_ROUTE =
   "another route has the same resource and action, so the approved command must have `route`; request approval " +
   "for the `command` of `approval_required`, or give each route its own action";
@@ -25,14 +36,21 @@ const LACKS_ROUTE =
  * again with the database's key.
  */
 export function identify(attempt: Attempt, commandKey?: Buffer): void {
-  const { identity, isShared, routeName, approval } = attempt;
+  const { identity, isShared, routeName, approval, undeclared } = attempt;
   attempt.commandKey = commandKey;
   attempt.lacksKey = false;
-  const command = concealed(attempt, identity.current(isShared ? routeName : undefined));
-  const full = { command, fingerprint: fingerprintOf(attempt, command) };
+  // The handler may read such a header, and its transaction is then no place to fetch the key.
+  if (!commandKey && undeclared && (attempt.mayNeedApproval || attempt.preview)) {
+    attempt.lacksKey = [...undeclared.sent.keys()].some(isCredentialHeader);
+  }
+
+  attempt.addedHeaders = (attempt.mayNeedApproval && undeclared?.knownNames()) || [];
+  let full = formOf(attempt, attempt.addedHeaders);
   const approved = approval?.fingerprint;
   if (approved && approved !== full.fingerprint && !attempt.lacksKey) {
-    if (fingerprintsOf(attempt, isShared ? routeName : undefined).includes(approved)) {
+    attempt.addedHeaders = headersBehind(attempt, approved);
+    full = formOf(attempt, attempt.addedHeaders);
+    if (full.fingerprint === approved || fingerprintsOf(attempt, isShared ? routeName : undefined).includes(approved)) {
       full.fingerprint = approved;
     } else if (isShared && fingerprintsOf(attempt).includes(approved)) {
       attempt.failure ??= new Rejection("approval_mismatch", LACKS_ROUTE);
@@ -49,7 +67,45 @@ export function identify(attempt: Attempt, commandKey?: Buffer): void {
 
 /** Returns every fingerprint that the record of this command can have. A route may have been added or removed since. */
 export function storedFingerprints(attempt: Attempt): string[] {
-  return [...new Set([...fingerprintsOf(attempt), ...fingerprintsOf(attempt, attempt.routeName)])];
+  const ofRoute = (route?: string) => [
+    ...fingerprintsOf(attempt, route),
+    ...headerSubsets(attempt).map((names) => formOf(attempt, names, route ?? null).fingerprint),
+  ];
+  return [...new Set([...ofRoute(), ...ofRoute(attempt.routeName)])];
+}
+
+/** Returns the command that a preview or a rejection shows, once the handler has read further headers. */
+export function withReadHeaders(attempt: Attempt): Pick<Attempt, "command" | "fingerprint"> {
+  const { addedHeaders = [], undeclared } = attempt;
+  const further = undeclared?.knownNames().filter((name) => !addedHeaders.includes(name)) ?? [];
+  return further.length > 0 ? formOf(attempt, [...addedHeaders, ...further]) : attempt;
+}
+
+function formOf(
+  attempt: Attempt,
+  headers: string[],
+  route = attempt.isShared ? attempt.routeName : null,
+): Pick<Attempt, "command" | "fingerprint"> {
+  const added = headers.map((name): [string, string] => [name, attempt.undeclared!.sent.get(name)!]);
+  const command = concealed(attempt, attempt.identity.current(route ?? undefined, added));
+  return { command, fingerprint: fingerprintOf(attempt, command) };
+}
+
+/** Returns the undeclared headers with which the command has that fingerprint, if there are any. */
+function headersBehind(attempt: Attempt, wanted: string): string[] {
+  return headerSubsets(attempt).find((names) => formOf(attempt, names).fingerprint === wanted) ?? [];
+}
+
+/** Returns the headers that another process may have added to the command: all of them, or a few. */
+function headerSubsets({ undeclared }: Attempt): string[][] {
+  const names = [...(undeclared?.sent.keys() ?? [])];
+  const subsets = names.map((name) => [name]);
+  // The loop also visits the subsets that it appends, so they grow in size.
+  for (const subset of subsets) {
+    if (subsets.length >= MAX_SUBSETS) return [names, ...subsets];
+    subsets.push(...names.slice(names.indexOf(subset.at(-1)!) + 1).map((name) => [...subset, name]));
+  }
+  return subsets;
 }
 
 /** A client that computes the command has its credentials in plain text. */

@@ -2,8 +2,8 @@
 import type { ClientBase } from "pg";
 import { type Decision, receiptOf } from "../cluster/receipts.js";
 import type { GrantClaims } from "../cluster/verifier.js";
-import { RESOURCE_HEADER, checkRoute, isConfidential, storedHeaders } from "../common/replays.js";
-import { type GuardResponse, withChanged, withVersion } from "../common/response.js";
+import { READS_HEADER, RESOURCE_HEADER, checkReplay, isConfidential, storedHeaders } from "../common/replays.js";
+import { type GuardResponse, withChanges, withVersion } from "../common/response.js";
 import { Batch, type Row, type Step } from "../database/batch.js";
 import { type Arguments, call, resultOf } from "../database/calls.js";
 import { RESTORE_ROLE, setRole, switchRole } from "../database/roles.js";
@@ -30,6 +30,8 @@ interface Conclusion {
   created?: string;
   /** The response's `Ringfence-Changed`. */
   changed?: string;
+  /** The response's `Ringfence-Created`. */
+  created_resources?: string;
 }
 
 /** The result of `fail_write`. */
@@ -66,9 +68,10 @@ export function observation(grant: GrantClaims, onlyNewIncarnation?: true): Step
 export function storedResponse(
   response: GuardResponse | undefined,
   { maxResponseBytes }: RecordSettings,
+  ignoresNoStore = false,
   headersOf: (response: GuardResponse) => GuardResponse["headers"] = storedHeaders,
 ): { status: number | null; headers: string | null; body: Buffer | null } {
-  if (!response || response.body.length > maxResponseBytes || isConfidential(response)) {
+  if (!response || response.body.length > maxResponseBytes || isConfidential(response, ignoresNoStore)) {
     return { status: null, headers: null, body: null };
   }
   return { status: response.status, headers: JSON.stringify(headersOf(response)), body: response.body };
@@ -104,7 +107,7 @@ export class OperationRecord {
     ]);
     this.handle = row![1]!;
     this.role = row![2]!;
-    return checkRoute(JSON.parse(row![0]!) as Verdict, this.attempt.routeId);
+    return checkReplay(JSON.parse(row![0]!) as Verdict, this.attempt.routeId, this.attempt.undeclared);
   }
 
   /** Guards the transaction in which the handler of a claimed effect changes protected tables. */
@@ -146,7 +149,7 @@ export class OperationRecord {
   ): Promise<GuardResponse> {
     const { state, changed, reference } = ending;
     const { protection, resource } = this.attempt;
-    const response = withChanged(ending.response);
+    const response = withChanges(ending.response);
     const isProtected = protection && state === "succeeded";
     const step = this.#call("ringfence.finish_write", {
       // The database replaces the resource by the one that the handler has created, if any.
@@ -160,7 +163,7 @@ export class OperationRecord {
     });
 
     const result = resultOf<Conclusion>(await send([step]));
-    const final = withChanged(response, result.changed);
+    const final = withChanges(response, result.changed, result.created_resources);
     return result.protected ? withVersion(final, result.version, result.created ?? resource) : final;
   }
 
@@ -197,8 +200,10 @@ export class OperationRecord {
     const { attempt } = this;
     // A request that reuses a business key gets a copy of the record, and may belong to another route.
     const route = attempt.businessKey === undefined ? attempt.routeId : undefined;
-    return storedResponse(response, this.settings, (stored) => [
+    const reads = attempt.businessKey === undefined ? attempt.undeclared?.summary() : undefined;
+    return storedResponse(response, this.settings, attempt.storeResponse, (stored) => [
       ...storedHeaders(stored, route, storedFullForm(attempt)),
+      ...(reads ? Object.entries({ [READS_HEADER]: reads }) : []),
       ...added,
     ]);
   }

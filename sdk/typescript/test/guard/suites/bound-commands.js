@@ -1,6 +1,6 @@
 // A command hides its credentials, and no retry fits another header or another spelling of a key.
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { fingerprint } from "../../../dist/common/fingerprint.js";
@@ -82,18 +82,20 @@ export default function boundCommands() {
     [HONO, (c, name) => c.req.header()[name]],
     [HONO, (c, name) => c.req.raw.headers.get(name)],
   ]) {
-    test(`${framework.name}: a header that the handler reads as ${read} must be declared`, async (t) => {
+    test(`${framework.name}: a header that the handler reads as ${read} is part of its command`, async (t) => {
       const handler = saveThen((_write, _id, req) => ({ body: ["x-account", "authorization"].map((name) => read(req, name)) }));
       const setup = (routes) => {
         routes.put("/listed/:id", { ...ROUTE, commandHeaders: ["X-Account"] }, handler);
         routes.put("/ignored/:id", { ...ROUTE, ignore: ["X-Account"] }, handler);
         routes.put("/read/:id", { ...ROUTE, command: (body, req) => ({ ...body, account: read(req, "x-account") }) }, handler);
       };
-      const { id, put, row, send } = await serve(t, { framework, handler, setup });
-      const failed = await put({ ...CREATE, "x-account": "a" });
-      assert.deepEqual([failed.result, await row()], ["500 unhandled", undefined]);
-      assert.match(failed.text, /`x-account`.*`commandHeaders`/);
-      assert.equal((await put({ ...CREATE, authorization: "a", "x-unread": "a" })).result, "200 created");
+      const { id, send } = await serve(t, { framework, handler, setup });
+      for (const [name, first] of Object.entries({ sent: { "x-account": "a" }, absent: {} })) {
+        const key = { ...CREATE, ...newKey() };
+        const put = async (headers) => (await send("PUT", `/items/${name}-${id}`, { ...key, ...headers }, "{}")).result;
+        const results = [await put(first), await put({ ...first, authorization: "a", "x-unread": "a" }), await put({ "x-account": "b" })];
+        assert.deepEqual(results, ["200 created", "200 replayed", "422 fingerprint_conflict"], name);
+      }
 
       for (const [path, expected] of [["listed", "422 fingerprint_conflict"], ["read", "422 fingerprint_conflict"], ["ignored", "200 replayed"]]) {
         const key = { ...CREATE, ...newKey() };
@@ -103,12 +105,43 @@ export default function boundCommands() {
     });
   }
 
-  test("an effect stops at the read of such a header", async (t) => {
+  for (const header of ["x-account", "x-card-token"]) {
+    test(`an approval binds ${header} on every replica if the handler reads it`, async (t) => {
+      const handler = saveThen((_write, _id, req) => ({ body: { length: req.headers[header].length } }));
+      const { id, issuer, send, row } = await serve(t, { handler });
+      const put = (send, headers, value) => send("PUT", `/items/${id}`, { ...CREATE, ...headers, [header]: value, "x-unread": randomUUID() }, "{}");
+      const approving = (command) => issuer.approving({ ...issuer.held(), ...newKey() }, `item/${id}`, command);
+
+      const askedAgain = await put(send, approving({}), "a");
+      assert.deepEqual([askedAgain.result, await row()], ["409 approval_required", undefined]);
+      const { command } = JSON.parse(askedAgain.text);
+      assert.deepEqual([Object.keys(command.headers), command.headers[header] === "a"], [[header], header === "x-account"]);
+
+      // From now on, the first request has the header.
+      const approved = approving(command);
+      const unapproved = Object.fromEntries(Object.entries(approved).filter(([name]) => name !== "ringfence-approval"));
+      assert.deepEqual(JSON.parse((await put(send, unapproved, "a")).text).command, command);
+
+      const replica = await serve(t, { handler, issuer });
+      const results = [(await put(replica.send, approved, "b")).result, (await put(replica.send, approved, "a")).result];
+      assert.deepEqual(results, ["409 approval_mismatch", "200 created"]);
+      const restarted = await serve(t, { handler, issuer });
+      const retries = [(await put(restarted.send, unapproved, "a")).result, (await put(restarted.send, unapproved, "b")).result];
+      assert.deepEqual(retries, ["200 replayed", "422 fingerprint_conflict"]);
+    });
+  }
+
+  test("only an approved effect stops at the read of such a header", async (t) => {
     const charged = [];
     const charge = (_claim, _command, req) => ({ body: charged.push(req.headers["x-account"]) });
     const setup = (routes) => routes.effect("POST", "/items/:id", { ...ROUTE, deadlineMs: 60_000 }, charge);
-    const { id, send } = await serve(t, { setup });
-    assert.deepEqual([(await send("POST", `/items/${id}`, { "x-account": "a" })).result, charged], ["409 outcome_unknown", []]);
+    const { id, issuer, send } = await serve(t, { setup });
+    assert.equal((await send("POST", `/items/${id}`, { "x-account": "a" })).result, "200 created");
+
+    const { command } = (await send("POST", `/items/${id}`, issuer.held())).json;
+    const approved = issuer.approving({ ...issuer.held(), ...newKey() }, `item/${id}`, command);
+    const stopped = await send("POST", `/items/${id}`, { ...approved, "x-account": "b" });
+    assert.deepEqual([stopped.result, charged], ["409 outcome_unknown", ["a"]]);
   });
 
   test("an unusual spelling needs `textKeys`, but a stored write is still replayed", async (t) => {

@@ -70,6 +70,13 @@ export default function positions() {
         assert.equal(await shown(path), "");
     });
 
+    test(`${framework.name}: a read that its response names has the ETag of its resource`, async (t) => {
+      const { a, send } = await serveProducts(t, { framework });
+      const [bySlug, byKey] = [await send("GET", `/slugs/${a}`, READ), await send("GET", `/products/${a}`, READ)];
+      assert.match(bySlug.headers.get("etag"), /^"\d+"$/);
+      assert.equal(bySlug.headers.get("etag"), byKey.headers.get("etag"));
+    });
+
     test(`${framework.name}: a 404 is a direct read only if the resource has no row`, async (t) => {
       const { a, own, read, sql, write } = await serveProducts(t, { framework });
       const listed = await read();

@@ -30,7 +30,8 @@ const STYLES = {
     handler: (work) => async (request, reply) =>
       reply.code(await work(request, request.body, request.params.id)).send(),
     before: (app, work) => app.addHook("onRequest", work),
-    naming: (request, reply) => reply.headers(named(request.params.id)).send(),
+    // Fastify sends a second response if it takes that of an `async` handler for unsent.
+    naming: async (request, reply) => void reply.headers(named(request.params.id)).send(),
   },
   Hono: {
     handler: (work) => async (c) =>

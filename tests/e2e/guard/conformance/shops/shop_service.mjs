@@ -1,4 +1,4 @@
-// The routes of `examples/shop`, and one that deletes a product.
+// The routes of `examples/shop`, and one that deletes a product. An edit reads a header that it does not declare.
 import { createRequire } from "node:module";
 
 const require = createRequire(new URL("../../../../../sdk/typescript/package.json", import.meta.url));
@@ -20,7 +20,7 @@ routes.etag("/products/:id", product.resource);
 
 routes.put("/products/:id", { ...product, action: "edit" }, async (req, res) => {
   const update = "UPDATE products SET cents = $2 WHERE id = $1";
-  await guard.db(req, pool).query(update, [req.params.id, req.body.cents]);
+  await guard.db(req, pool).query(update, [req.params.id, req.body.cents * (req.get("X-Factor") ?? 1)]);
   res.json(req.body);
 });
 

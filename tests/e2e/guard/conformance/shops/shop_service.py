@@ -1,4 +1,4 @@
-"""The routes of `examples/shop`, and one that deletes a product."""
+"""The routes of `examples/shop`, and one that deletes a product. An edit reads an undeclared header."""
 
 import os
 from collections.abc import Iterator
@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import psycopg
 import uvicorn
-from fastapi import Depends, FastAPI
+from fastapi import Depends, FastAPI, Request
 from ringfence.guard import Guard
 from ringfence.guard.fastapi import etag, guarded, install
 
@@ -34,8 +34,9 @@ def read(id: int, db: Db) -> dict[str, int]:
 
 @app.put("/products/{id}")
 @guarded(guard, PRODUCT, "edit", protected=True)
-def edit(id: int, price: dict[str, int], db: Db) -> dict[str, int]:
-    db.execute("UPDATE products SET cents = %s WHERE id = %s", [price["cents"], id])
+def edit(id: int, price: dict[str, int], request: Request, db: Db) -> dict[str, int]:
+    cents = price["cents"] * int(request.headers.get("X-Factor", 1))
+    db.execute("UPDATE products SET cents = %s WHERE id = %s", [cents, id])
     return price
 
 

@@ -1,6 +1,7 @@
 """A command hides its credentials, and no retry or approval fits another route or another header."""
 
 import json
+import uuid
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import Annotated
@@ -10,7 +11,6 @@ import pytest
 from fastapi import Depends, FastAPI, Request
 from fastapi.testclient import TestClient
 from psycopg import Connection
-from ringfence import ConfigurationError
 from ringfence.fingerprint import fingerprint
 from ringfence.guard import Guard, Route, Write
 from ringfence.guard import fastapi as on_fastapi
@@ -166,19 +166,47 @@ def catching(request):
         (flask_client, lambda request: request.environ["HTTP_X_ACCOUNT"]),
     ],
 )
-def test_a_header_that_the_handler_reads_must_be_declared(guard, db, name, client_of, read):
+def test_a_retry_must_repeat_a_header_that_the_handler_reads(guard, db, name, client_of, read):
     def post(account, **options):
         client = client_of(guard, db, ["/{id}"], read, **options)
         return result(client.post(f"/{name}", headers=headers | {"X-Account": account}))
 
     headers = headers_for(name, {})
-    with pytest.raises(ConfigurationError, match=r"`x-account`.*`command_headers`"):
-        post("a")
+    assert [post(account) for account in "aab"] == ["created", "replayed", "fingerprint_conflict"]
+
+    headers = headers_for(name, {})
     listed = [post(account, command_headers=["X-Account"]) for account in "aab"]
     assert listed == ["created", "replayed", "fingerprint_conflict"]
 
     headers = headers_for(name, {})
     assert [post(account, ignore=["X-Account"]) for account in "ab"] == ["created", "replayed"]
+
+
+@pytest.mark.parametrize("header", ["x-account", "x-card-token"])
+def test_an_approval_binds_a_header_that_the_handler_reads_on_every_replica(db, shared_dsn, name, header):
+    def read(request):
+        with suppress(Exception):
+            return request.headers.get(header)
+
+    def post(guard, headers, value):
+        client = fastapi_client(guard, db, ["/{id}"], read)
+        return client.post(f"/{name}", headers=headers | {header: value, "X-Unread": str(uuid.uuid4())})
+
+    with Guard(shared_dsn, jwks=JWKS) as guard, Guard(shared_dsn, jwks=JWKS) as replica:
+        asked_again = post(guard, approved(name, None), "a")
+        assert result(asked_again) == "approval_required"
+        command = asked_again.json()["command"]
+        assert command["headers"] == {header: "a" if header == "x-account" else CONCEALED}
+
+        # From now on, the first request has the header.
+        headers = approved(name, command)
+        assert post(guard, unapproved(headers), "a").json()["command"] == command
+        outcomes = [result(post(replica, headers, value)) for value in "bab"]
+        assert outcomes == ["approval_mismatch", "created", "fingerprint_conflict"]
+
+    with Guard(shared_dsn, jwks=JWKS) as restarted:
+        retries = [result(post(restarted, unapproved(headers), value)) for value in "ab"]
+    assert retries == ["replayed", "fingerprint_conflict"]
 
 
 @pytest.mark.parametrize("client_of", [fastapi_client, flask_client])
@@ -190,7 +218,9 @@ def test_a_handler_may_log_all_headers_and_read_those_of_the_caller(guard, db, n
         ]
 
     headers = headers_for(name, {"X-Account": "a", "Authorization": "a", "X-Forwarded-For": "a"})
-    assert result(client_of(guard, db, ["/{id}"], read).post(f"/{name}", headers=headers)) == "created"
+    client, changed = client_of(guard, db, ["/{id}"], read), {"X-Account": "b", "X-Forwarded-For": "b"}
+    assert result(client.post(f"/{name}", headers=headers)) == "created"
+    assert result(client.post(f"/{name}", headers=headers | changed)) == "replayed"
 
 
 def test_a_header_that_a_dependency_reads_enters_the_command(guard, db, name):

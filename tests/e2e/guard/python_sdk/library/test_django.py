@@ -196,11 +196,11 @@ def test_an_inherited_action_beside_guarded_ones_is_closed_to_agents(client):
 
 
 @pytest.mark.parametrize("header", ["X-Account", "X-Region"])
-def test_a_header_that_the_view_reads_must_be_declared(client, name, header):
+def test_a_retry_must_repeat_a_header_that_the_view_reads(client, name, header):
     headers = headers_for(f"{name}/account", {})
-    with pytest.raises(ConfigurationError, match=f"`{header.lower()}`.*`command_headers`"):
-        client.put(f"/account/{name}", headers=headers | {header: "a"})
-    assert client.put(f"/account/{name}", headers=headers | {"X-Unread": "a"}).status_code == 200
+    sent = ({header: "a"}, {header: "a", "X-Unread": "a"}, {header: "b"})
+    statuses = [client.put(f"/account/{name}", headers=headers | each).status_code for each in sent]
+    assert statuses == [200, 200, 422]
 
 
 def test_an_approval_fits_only_the_method_that_asked(client, name):

@@ -25,7 +25,7 @@ DEFAULTS = {
     "versioned": True,
     **dict.fromkeys(("creates", "previews", "escape", "alone", "form", "protected"), False),
     "atomic": None,
-    **dict.fromkeys(("positions", "disregards_independent", "summary", "text_keys"), False),
+    **dict.fromkeys(("positions", "disregards_independent", "summary", "text_keys", "store_response"), False),
     **dict.fromkeys(("validate", "command", "business_key", "effect", "idle_timeout", "add_actions")),
     **dict.fromkeys(("command_headers", "ignore", "further_actions", "covers"), ()),
 }
@@ -34,7 +34,10 @@ POSITIONS = PROTECTED | {"positions": True, "versioned": False}
 # Each option, with those that it needs or implies.
 SETTINGS = [
     {},
-    *({name: True} for name in ("previews", "escape", "alone", "form", "atomic", "text_keys")),
+    *(
+        {name: True}
+        for name in ("previews", "escape", "alone", "form", "atomic", "text_keys", "store_response")
+    ),
     *({name: str} for name in ("validate", "command", "business_key")),
     *({name: ("other",)} for name in ("command_headers", "ignore", "covers")),
     {"conflicts": "reread"},

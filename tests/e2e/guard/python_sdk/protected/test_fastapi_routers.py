@@ -166,6 +166,19 @@ def test_a_bulk_edit_loses_no_edit_of_a_person_and_finishes_after_a_read(bot):
     ]
 
 
+def test_the_etag_of_a_direct_read_is_a_precondition_of_its_writes(bot):
+    def put(read):
+        headers = BOT | {"Ringfence-Grant": bot._grants.issue("shop/**"), "If-Match": read.headers["ETag"]}
+        headers["Idempotency-Key"] = str(uuid.uuid4())
+        return bot.http.put(f"/api/products/{id}?cents=90", headers=headers).status_code
+
+    id = bot.product()
+    old = bot.read(id)
+    assert "ETag" not in bot.http.put(f"/api/products/{id}?cents=200", headers=ANN).headers
+    assert [put(old), put(bot.read(id))] == [412, 200]
+    assert "ETag" not in bot.http.get(f"/api/products/{id}", headers=ANN).headers
+
+
 def test_an_agent_creates_a_row_and_its_part_within_its_scope(bot):
     created = bot.write("POST", "/api/products/")
     path = f"/api/products/{created.json()}/sizes/40"
@@ -247,6 +260,7 @@ def test_a_slug_a_stream_and_a_dependency_with_options(shop, bot):
     with local_grants(shop.guard) as grants, TestClient(app) as http:
         own, read = Agent(http, grants), http.get("/slugs/tea", headers=BOT | {"Ringfence-Read": "true"})
         assert read.headers[POSITION].startswith(f"shop/products/{id}=")
+        assert read.headers["ETag"] == bot.read(id).headers["ETag"]
         assert own.write("PUT", "/slugs/tea", read).status_code == 200
         assert error_of(own.write("POST", "/export")) == (403, "forbidden")
     assert bot.read(id).json() == [1]

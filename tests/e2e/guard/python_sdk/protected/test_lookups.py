@@ -21,7 +21,7 @@ def readers(client, note, headers):
         response = client.get(note.path, headers=lookup | ({"Authorization": user} if user else {}))
         record = response.json()["records"][key]
         assert (record["state"], record["status"]) == ("succeeded", 200)
-        if record["body"] or record["headers"]:
+        if record["body"] or dict(record["headers"]).keys() != {"ringfence-read-position"}:
             shown.append(user)
     return shown
 

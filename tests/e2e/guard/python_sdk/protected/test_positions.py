@@ -225,7 +225,7 @@ def test_a_response_names_its_resource_only_on_a_route_that_declares_it(guard, n
 
     def shown(path, resource="note/7", status="200"):
         headers = AGENT | {"x-resource": resource, "x-status": status}
-        return http.get(path, headers=headers).headers[POSITION].rpartition("=")[0]
+        return http.get(path, headers=headers).headers[POSITION].split(",")[0].rpartition("=")[0]
 
     assert shown("/slugs/a") == "note/7"
     assert not any([shown("/notes"), shown("/slugs/a?b"), shown("/slugs/a", status="404")])

@@ -13,7 +13,7 @@ from .._common.messages import problem_response
 from .._guard import Guard
 from .._protection.caching import limit_caching
 from .._protection.etags import read_of
-from .._protection.positions import ABSENT, ARRIVAL, Arrival, arrive, needs_position
+from .._protection.positions import ARRIVAL, Arrival, arrive, needs_position
 from .._route.sharing import wants_position
 from .._web.startup import endpoint_of
 from .etags import routed_scope
@@ -67,7 +67,9 @@ class PositionMiddleware:
                 message.setdefault("headers", [])
                 sent = MutableHeaders(scope=message)
                 added = functools.partial(arrival.headers, method, message["status"], sent, direct)
-                sent.update(await run_in_threadpool(added) if message["status"] in ABSENT else added())
+                sent.update(
+                    await run_in_threadpool(added) if arrival.may_block(message["status"]) else added()
+                )
             await send(message)
 
         await self._app(scope, receive, send_with_position)

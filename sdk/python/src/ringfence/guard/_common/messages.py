@@ -204,6 +204,7 @@ def require_complete(status: int) -> None:
 def problem_response(rejection: Rejection) -> Response:
     problem = rejection.problem
     headers = {"content-type": "application/problem+json", "cache-control": "no-store"}
+    headers |= {pair[0]: pair[1] for pair in rejection._headers}
     if rejection.code == "unauthenticated":
         headers["www-authenticate"] = "Ringfence-Grant"
     resource = str(problem.get("resource", ""))

@@ -1,5 +1,6 @@
 """Rejections, with the codes of docs/reference/errors.md."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from ...errors import Error
@@ -56,6 +57,7 @@ _VERDICT_MEMBERS = (
     "covers",
     "further_actions",
     "summary",
+    "same_body",
 )
 _VERDICT_DETAILS = {
     "action_not_permitted": "the grant does not allow this action; check its mode, actions and authority",
@@ -79,6 +81,9 @@ class Rejection(Error):
 
     `members` are added to the response, as in `Rejection("invalid_field", "too long", field="name")`.
     """
+
+    _headers: Sequence[Sequence[str]] = ()
+    """Further headers of the response, as pairs."""
 
     def __init__(self, code: str, detail: str, **members: Any) -> None:
         if code not in CODES:
@@ -121,7 +126,7 @@ def from_verdict(verdict: Json) -> Rejection:
     """Describe a refusal by `ringfence.judge`."""
     if verdict.get("failover"):
         detail = "the database has failed over or restarted; retry with the grant of the next renewal"
-        return Rejection("busy", detail, field="grant")
+        return Rejection("busy", detail, field="grant", retry_after_ms=verdict.get("retry_after_ms", 1000))
     if reason := verdict.get("frozen"):
         advice = "after `ringfence unfreeze`, retry with the grant of the next renewal"
         detail = f"agents are frozen ({reason}); {advice}"
@@ -146,4 +151,6 @@ def from_verdict(verdict: Json) -> Rejection:
     detail = verdict.get("detail") or _VERDICT_DETAILS[code].format_map(verdict)
     current_fence = verdict.get("newer", {}).get("fence")
     kind = ConflictWithoutWrite if verdict.get("wrote_nothing") else Rejection
-    return kind(code, detail, current_fence=current_fence, **members)
+    rejection = kind(code, detail, current_fence=current_fence, **members)
+    rejection._headers = verdict.get("kept_headers") or ()
+    return rejection

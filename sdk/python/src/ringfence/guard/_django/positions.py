@@ -8,7 +8,6 @@ from django.dispatch import receiver
 from django.http import HttpRequest, HttpResponse
 from django.urls import Resolver404, ResolverMatch, URLResolver, get_resolver
 
-from .._common.messages import POSITION_HEADER, version_headers
 from .._common.rejection import Json
 from .._protection.caching import limit_caching
 from .._protection.etags import read_of
@@ -94,19 +93,7 @@ def add_position(request: HttpRequest, response: HttpResponse) -> None:
     for name, value in arrival.headers(request.method, response.status_code, response, direct).items():
         response[name] = value
 
-    # This gives the reads of `guard_router` their ETag. It names no resource, because an agent's job would
-    # then keep the version for `If-Match`, which a change of an independent column outdates.
-    read = arrival.versioned
-    if read and read.version and response.get(POSITION_HEADER) == read.header and _is_of_router(match):
-        for name, value in version_headers(read.version).items():
-            response.setdefault(name, value)
-
 
 def limit_caching_of(request: HttpRequest, response: HttpResponse) -> None:
     if request.method in ("GET", "HEAD") and databases_with_positions(get_resolver()):
         limit_caching(response.headers)
-
-
-def _is_of_router(match: ResolverMatch | None) -> bool:
-    read = read_of(view_of(match.func, "get")) if match else None
-    return bool(read and not read.is_declared)

@@ -38,13 +38,13 @@ class Routers:
         routers: Sequence[fastapi.FastAPI | fastapi.APIRouter],
         models: "ProtectedModels",
         database: Any,
-        summary: bool,
+        shared: RouteOptions,
         exclude: Collection[str],
         options: Mapping[str, Mapping[str, Any]],
         direct: Mapping[str, str | None],
     ) -> None:
         self._guard, self._models, self._database = guard, models, database
-        self._defaults = {"protected": True, "escape": True, "summary": summary}
+        self._defaults = {"protected": True, "escape": True, **shared}
 
         # A router can be included twice, and its routes then have two paths.
         self._routes: dict[int, list[Any]] = defaultdict(list)

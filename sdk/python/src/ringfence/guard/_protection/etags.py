@@ -39,7 +39,7 @@ class TaggedRead:
     is_direct: bool | None
     """`None` if the view does not say."""
     is_declared: bool = True
-    """Whether the view has `etag`. A direct read of `guard_router` gets a position, but no ETag."""
+    """Whether the view has `etag`. A direct read of `guard_router` gets its ETag only with its position."""
 
     is_used: ClassVar[bool] = False
     """Whether any view has an ETag. Other applications are spared routing each request twice."""

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from ...names import is_resource_id
-from .._common.messages import POSITION_HEADER, RESOURCE_HEADER
+from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, version_headers
 from .._common.rejection import Json, Rejection
 from .._database.marks import request_mark
 from .._route.route import Route
@@ -22,6 +22,7 @@ from .._write.lookup import LOOKUP_HEADER, OUTCOME_HEADER
 from .read_tables import Family, has_read_all
 
 _BEGIN_READ = "SELECT to_json(result)::text FROM ringfence.begin_read(%s, %s, %s) AS result"
+_FINISH_READ = "SELECT to_json(result)::text FROM ringfence.finish_read(%s, %s) AS result"
 # The key in an ASGI scope or WSGI environment for the request's `Arrival`.
 ARRIVAL = "ringfence.arrival"
 ABSENT = (404, 410)
@@ -62,6 +63,15 @@ class VersionedRead:
     header: str
     version: int | None
 
+    def headers(self, sent: HeaderNames) -> dict[str, str]:
+        """Return the headers of its response. An application's own ETag stays.
+
+        They name no resource, because an agent's job would then keep the version for `If-Match`, which a
+        change of an independent column outdates.
+        """
+        tags = {} if self.version is None else version_headers(self.version)
+        return {POSITION_HEADER: self.header} | {name: tags[name] for name in tags if name not in sent}
+
 
 @dataclass(frozen=True)
 class DirectRead:
@@ -90,7 +100,17 @@ class DirectRead:
             raise
         except Exception as error:
             raise unavailable(error) from error
-        return Arrival(found["read_position"], families=found["families"])
+        started = None if self.resource else found["started"]
+        return Arrival(found["read_position"], families=found["families"], started=started)
+
+    def finish(self, resource: str, started: str) -> VersionedRead | None:
+        """Take the version that the response's resource had when the request arrived. Blocks."""
+        try:
+            found = json.loads(self.query(_FINISH_READ, resource, started))
+        except Exception as error:
+            log.warning("failed to take the version of %s for its direct read: %r", resource, error)
+            return None
+        return VersionedRead(resource, found["direct_header"], found["version"])
 
     def shown(self, status: int, sent: Headers) -> str | None:
         """Return the resource that a response has shown, or shown to be absent. Blocks for `ABSENT`."""
@@ -133,9 +153,15 @@ class Arrival:
     rejection: Rejection | None = None
     versioned: VersionedRead | None = None
     families: Sequence[Family] = ()
+    started: str | None = None
+    """The argument of `finish_read`, if only the response will name the resource of a direct read."""
+
+    def may_block(self, status: int) -> bool:
+        """Whether `headers` may query the database."""
+        return status in ABSENT or (status == 200 and self.started is not None)
 
     def headers(self, method: str, status: int, sent: Headers, direct: DirectRead | None) -> dict[str, str]:
-        """Return the headers to add to `sent`. Blocks for an `ABSENT` status."""
+        """Return the headers to add to `sent`."""
         # A view can pass its request on to a guarded one, whose response must not advance the caller.
         if self.position is None or OUTCOME_HEADER in sent:
             return {}
@@ -144,11 +170,14 @@ class Arrival:
             mark = request_mark()
             if status == 200 and not has_read_all(self.families, shown, [*mark.statements] if mark else ()):
                 return {POSITION_HEADER: self.position}
+            versioned = (
+                direct.finish(shown, self.started) if status == 200 and self.started else self.versioned
+            )
             # Middleware can have routed the request elsewhere.
-            if status == 200 and self.versioned and self.versioned.resource == shown:
-                if self.versioned.version is None and direct.template:
+            if status == 200 and versioned and versioned.resource == shown:
+                if versioned.version is None and direct.template:
                     _warn_of_missing_row(direct.template)
-                return {POSITION_HEADER: self.versioned.header}
+                return versioned.headers(sent)
             return {POSITION_HEADER: f"{shown}={self.position}"}
         if status < 400 or (method == "GET" and status in ABSENT):
             return {POSITION_HEADER: self.position}

@@ -1,15 +1,13 @@
-"""Finds the headers that a handler reads, although they are not part of its command.
+"""Watches the reads of a request's headers, and lists those that are never part of a command.
 
 All guards share the lists in sdk/vectors/headers.json.
 """
 
 import functools
-from collections.abc import Callable, Collection, Iterator, KeysView
+from collections.abc import Callable, Iterator, KeysView
 from contextlib import contextmanager
 from typing import Any
 
-from ...errors import ConfigurationError
-from .._common.messages import Request
 from .reads import Listed
 
 NAMES = """
@@ -40,31 +38,6 @@ def may_vary(name: str) -> bool:
     *purposes, kind = name.split("-")
     is_credential = kind in KINDS and all(word in PURPOSES for word in purposes)
     return is_credential or name in NAMES or name.startswith(tuple(PREFIXES)) or name.endswith("-api-key")
-
-
-@contextmanager
-def forbidding_reads(request: Request, accounted: Collection[str]) -> Iterator[None]:
-    """Fail the handler when it reads a header that could change its effect without changing its command."""
-    names = {name for name in request.headers if name not in accounted and not may_vary(name)}
-    if not (names and request.declared.watch_headers):
-        yield
-        return
-
-    errors: list[ConfigurationError] = []
-
-    def note(name: str) -> None:
-        if name in names:
-            problem = (
-                f"the handler reads the header `{name}`, which a retry or an approved write could change"
-            )
-            advice = "list it in `command_headers`, or in `ignore` if it has no effect"
-            errors.append(ConfigurationError(f"{problem}; {advice}"))
-            raise errors[-1]
-
-    with request.declared.watch_headers(note):
-        yield
-    if errors:  # The handler has caught it.
-        raise errors[0]
 
 
 def _report(mapping: object, name: object) -> None:

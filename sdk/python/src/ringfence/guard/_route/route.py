@@ -49,6 +49,7 @@ class RouteOptions(TypedDict, total=False):
     positions: bool | Literal["direct"]
     disregards_independent: bool | Callable[[Any], bool]
     summary: bool
+    store_response: bool
 
 
 @dataclass(frozen=True)
@@ -84,7 +85,7 @@ class Route:
     command: Callable[[Request], Any] | None = None
     """Returns the command as JSON. Default: the body. The guard adds the inputs that this does not read."""
     command_headers: Sequence[str] = ()
-    """Request headers that change the effect. The handler fails if it reads another that may."""
+    """Request headers that change the effect. The guard adds any other that it sees the handler read."""
     ignore: Sequence[str] = ()
     """Parameters, headers, cookies and top-level members of the command that do not change the effect.
 
@@ -138,6 +139,11 @@ class Route:
     This promises that a rollback undoes everything that the handler does. It needs `protected`. The approval
     then covers the resources that the write changes, without `covers`.
     """
+    store_response: bool = False
+    """Declares that a response may be stored for retries although it has `Cache-Control: no-store`.
+
+    A response with a credential, or above 64 KiB, is still not stored.
+    """
 
     def __post_init__(self) -> None:
         if not ACTION.fullmatch(self.action):
@@ -149,6 +155,8 @@ class Route:
                 raise ConfigurationError(f"{name} is a string; pass a list of names")
         if not isinstance(self.atomic, bool | None):
             raise ConfigurationError(f"invalid atomic={self.atomic!r}; use True or False")
+        if not isinstance(self.store_response, bool):
+            raise ConfigurationError(f"invalid store_response={self.store_response!r}; use True or False")
         if not isinstance(self.effect, ExternalEffect | None):
             raise ConfigurationError(f"invalid effect={self.effect!r}; pass `ExternalEffect(deadline)`")
         if self.idle_timeout is not None and not 0.001 <= seconds("idle_timeout", self.idle_timeout) <= 86400:

@@ -82,7 +82,8 @@ async def serve_effect(
     finally:
         _CLAIMED.reset(token)
 
-    await blocking(_end, guard, claim, response.status if response else 200, response)
+    stored = storable(response, ignores_no_store=endpoint.route.store_response)
+    await blocking(_end, guard, claim, response.status if response else 200, stored)
     return response.native if response and response.native is not None else result
 
 
@@ -151,9 +152,9 @@ def _claim(guard: Guard, effect: Json) -> Json | Response:
     return verdict
 
 
-def _end(guard: Guard, claim: Json, status: int | None, response: Response | None = None) -> None:
+def _end(guard: Guard, claim: Json, status: int | None, stored: Json | None = None) -> None:
     """Store the outcome, which is unknown without a status. Blocks."""
-    _, headers, body = storable(response).values()
+    _, headers, body = (stored or storable(None)).values()
     try:
         guard._services.transact(lambda db: db.value(_END, claim, status, headers, body))
     except Exception as error:

@@ -2,14 +2,15 @@
 
 import hmac
 import secrets
-from collections.abc import Iterable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from typing import Any
 
 from ..._common.log import guard_log as log
 from ...fingerprint import InexactNumberError, fingerprint
 from .._cluster.keys import APPROVAL, GRANT, Keys
 from .._common import headers as _headers
+from .._common.credentials import is_credential_header
 from .._common.messages import POSITION_HEADER, Request
 from .._common.rejection import Json, MissingVersion, Rejection
 from .._common.spellings import fold
@@ -23,8 +24,8 @@ from .._route.command import (
     reveal,
 )
 from .._route.further import Further, further_of
-from .._route.headers import forbidding_reads
 from .._route.route import Route, placeholders, position_check
+from .._route.undeclared_headers import UndeclaredHeaders
 from .replays import route_digest, route_name
 from .upgrade import EarlierForms, was_credential_name
 
@@ -44,7 +45,9 @@ class Attempt:
     _command_key: bytes | None = None
     _lacks_key = False
 
-    def __init__(self, keys: Keys, route: Route, request: Request, needs_account: bool = False) -> None:
+    def __init__(
+        self, keys: Keys, route: Route, request: Request, known_headers: set[str], needs_account: bool = False
+    ) -> None:
         self.route = route
         self.request = request
         self._authenticate(keys)
@@ -52,7 +55,7 @@ class Attempt:
             # Two callers without an account could not be told apart, and would get each other's replays.
             raise Rejection("forbidden", "this account is not an agent's; authenticate as an agent")
         self._read_headers()
-        self._read_command()
+        self._read_command(known_headers)
 
     def _authenticate(self, keys: Keys) -> None:
         grant, statement = map(self.request.headers.get, ("ringfence-grant", "ringfence-approval"))
@@ -97,15 +100,17 @@ class Attempt:
         except Rejection:
             return None
 
-    def _read_command(self) -> None:
+    def _read_command(self, known_headers: set[str]) -> None:
         route, command = self.route, Command(self.route, self.request)
         self.command, self._command = command.value, command
         self._earlier = EarlierForms(route, self.request, command)
         self.resource = resource_of(route, self.request, self.command)
         # The approvals of another route with the same resource and action must not fit this one.
+        self._may_need_approval = bool(self.approval) or _has_rules(self.grant)
         names_route = self.request.declared.is_shared is not False and _has_rules(self.grant)
         name = route_name(self.request) if names_route else None
         self._inputs: Json = command.inputs | {"route": name}
+        self.undeclared = UndeclaredHeaders(self.request, command.accounted_headers(), known_headers)
         try:
             self._identify()
         except InexactNumberError as error:
@@ -124,10 +129,40 @@ class Attempt:
             self.failure = rejection
 
     def _identify(self) -> None:
-        self.full_command = self._command.concealed(self._inputs, self._hide)
-        self.fingerprint = self._fingerprint(self.full_command)
+        self._add_headers(self.undeclared.known() if self._may_need_approval else ())
+        # The handler may read such a header, and its transaction is then no place to fetch the key.
+        if (self._may_need_approval or self.preview) and any(map(is_credential_header, self.undeclared.sent)):
+            self._lacks_key = self._command_key is None
         if self.approval and self.approval["fingerprint"] != self.fingerprint and not self._lacks_key:
+            self._add_headers(self._headers_behind(self.approval["fingerprint"]))
             self._match_approval(self.approval["fingerprint"])
+
+    def _add_headers(self, names: Collection[str]) -> None:
+        """Make these the undeclared headers of the command."""
+        self._added_headers = {*names}
+        self.full_command = self._command.concealed(self._inputs_with(names), self._hide)
+        self.fingerprint = self._fingerprint(self.full_command)
+
+    def _inputs_with(self, names: Collection[str]) -> Json:
+        added = {name: self.undeclared.sent[name] for name in names}
+        return self._inputs | {"headers": self._inputs["headers"] | added}
+
+    def _headers_behind(self, wanted: str) -> Collection[str]:
+        """Return the undeclared headers with which the command has that fingerprint, if there are any."""
+        routes = {None, route_name(self.request)}
+        for names in self.undeclared.subsets():
+            forms = (self._inputs_with(names) | {"route": route} for route in routes)
+            if self._is_among(wanted, (self._command.concealed(form, self._hide) for form in forms)):
+                return names
+        return ()
+
+    def add_read_headers(self) -> None:
+        """Complete the command that a preview or a rejection shows, once the handler has run."""
+        if not self._added_headers.issuperset(known := self.undeclared.known()):
+            self._add_headers({*self._added_headers, *known})
+
+    def is_unapproved(self, header: str) -> bool:
+        return bool(self.approval) and header not in self._added_headers
 
     def _hide(self, value: Any) -> Json:
         # The database's key is read only for a command with a secret. Until then, a random one stands in.
@@ -145,9 +180,6 @@ class Attempt:
             self._command_key = bytes.fromhex(key)
             self._identify()
 
-    def forbidding_header_reads(self) -> AbstractContextManager[None]:
-        return forbidding_reads(self.request, self._command.accounted_headers())
-
     def _fingerprint(self, command: object) -> str:
         return fingerprint(self.grant["tenant"], self.resource, self.route.action, command)
 
@@ -158,13 +190,13 @@ class Attempt:
                     return True
         return False
 
-    def _forms(self, route: str | None) -> list[Any]:
+    def _forms(self, route: str | None, headers: Collection[str]) -> list[Any]:
         """A client that computes the command has its secrets in plain text.
 
         An approver who saw `null` in the body has also approved sending it, so the last four lack `nulls`.
         """
         command, forms = self._command, []
-        with_route: Json = self._inputs | {"route": route}
+        with_route: Json = self._inputs_with(headers) | {"route": route}
         without_nulls: Json = with_route | {"nulls": []}
         for inputs in (with_route, without_nulls):
             full = command.with_inputs(inputs)
@@ -179,12 +211,12 @@ class Attempt:
         return not self._inputs["route"] or not (self.request.declared.is_shared or imitates_route)
 
     def _match_approval(self, approved: str) -> None:
-        unnamed = self._forms(None) + self._earlier.approvable()
+        unnamed = self._forms(None, self._added_headers) + self._earlier.approvable()
         is_unnamed = self._is_among(approved, unnamed)
         if (
             self._accepts_unnamed_route()
             if is_unnamed
-            else self._is_among(approved, self._forms(self._inputs["route"]))
+            else self._is_among(approved, self._forms(self._inputs["route"], self._added_headers))
         ):
             self.fingerprint = approved
         elif is_unnamed:
@@ -217,10 +249,11 @@ class Attempt:
             return False
 
         # A route may have been added or removed since. The stored response names its own route.
-        forms = self._forms(None)[:4] + self._forms(route_name(self.request))[:4]
+        added = self._headers_behind(stored)
+        forms = self._forms(None, added)[:4] + self._forms(route_name(self.request), added)[:4]
         if not self._is_among(stored, forms + self._earlier.in_record(headers, bool(self.route_digest))):
             return False
-        if self.request.declared.is_shared:
+        if self.request.declared.is_shared or {*added} != self._added_headers:
             self.other_fingerprints = (stored,)
         else:
             self.fingerprint = stored

@@ -2,8 +2,8 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -40,7 +40,7 @@ from .attempt import Attempt
 from .inner_routes import OpenWrite, accepting_inner_routes
 from .recent import RecentWrites
 from .repeated_commits import REJECTED_CHANGES, undecided_name
-from .replays import storable, stored_response
+from .replays import READS_HEADER, storable, stored_response
 from .rollback_hook import RollbackHook
 from .warnings import RouteWarnings
 from .write import Write
@@ -65,6 +65,8 @@ class Services:
     warnings: RouteWarnings = field(default_factory=RouteWarnings)
     revocations: Revocations = field(default_factory=Revocations)
     activity: Activity = field(default_factory=Activity)
+    read_headers: dict[tuple[str, str], set[str]] = field(default_factory=dict)
+    """The undeclared headers that handlers have read, by the resource and action of their route."""
     uses_positions: bool = False
     test_database: Callable[[], Database | None] | None = None
     """Returns the connection of a test that runs in one transaction, whose locks would block any other."""
@@ -262,6 +264,9 @@ class Execution:
                 async with entered(self._db.atomic()):
                     _add_changed_fields(rejection, await self._fail(self._db, seen_version=seen))
             refused = rejection.problem
+        # The seal of a summary is only valid for the admitted command.
+        if not (refused and "summary" in refused):
+            attempt.add_read_headers()
         version = self._write.previous_version
         body: Json = {
             "command": attempt.full_command,
@@ -309,6 +314,9 @@ class Execution:
             raise self._rejection_for(verdict)
 
         response = stored_response(verdict, self._attempt.route_digest)
+        if not self._attempt.undeclared.matches(dict(verdict["headers"]).get(READS_HEADER, "")):
+            detail = "the idempotency key was used with other values of the handler's headers; use a new key"
+            raise Rejection("fingerprint_conflict", detail)
         # On a protected route, a stored response can have a created row's version without its name.
         if response.status < 400 and (route.versioned or not route.protected):
             self._name_resource(response)
@@ -401,7 +409,8 @@ class Execution:
         attempt, write = self._attempt, self._write
         fields = write.changed_fields[:MAX_CHANGED_FIELDS]
         # The handler may have returned the response of a nested write.
-        response.headers.pop(protection.CHANGED_HEADER, None)
+        for name in protection.CHANGE_HEADERS.values():
+            response.headers.pop(name, None)
         if attempt.route.protected:
             response.headers.setdefault("cache-control", "no-transform")
         is_deletion = attempt.request.method == "DELETE" and attempt.expected and write.version is None
@@ -432,9 +441,11 @@ class Execution:
         return with_outcome(response, "created")
 
     def _storable(self, response: Response | None) -> Json:
-        attempt = self._attempt
-        has_reads = bool(attempt.request.declared.read_headers)
-        return storable(response, attempt.route_digest, bool(attempt.route.command), has_reads)
+        attempt, route = self._attempt, self._attempt.route
+        # Any command may reuse the record of a business key.
+        reads = None if attempt.business_key else attempt.undeclared.summary()
+        reads = reads or ("true" if attempt.request.declared.read_headers else None)
+        return storable(response, attempt.route_digest, bool(route.command), reads, route.store_response)
 
     async def _before_checks(self, db: Statements) -> int | None:
         return None if self._attempt.route.protected else self._write.version
@@ -507,7 +518,7 @@ class Execution:
             try:
                 with (
                     watching(watch) if watch else nullcontext(),
-                    self._attempt.forbidding_header_reads(),
+                    self._watching_headers(),
                     accepting_inner_routes(OpenWrite(self._services, db, self._write, self._handle)),
                 ):
                     queries = confinement.queries
@@ -524,6 +535,27 @@ class Execution:
         if watch and not confinement.failure:
             watch.releases_tasks = confinement.has_committed or not (self._attempt.preview or route.summary)
         return response
+
+    @contextmanager
+    def _watching_headers(self) -> Iterator[None]:
+        """Stop an approved write that reads a header which its approver has not seen."""
+        rejections: list[Rejection] = []
+
+        def check(name: str) -> None:
+            if self._attempt.is_unapproved(name):
+                rejections.append(_unapproved_header(name))
+                self._write._confinement.fail(rejections[0])
+                raise rejections[0]
+
+        try:
+            with self._attempt.undeclared.watching(check):
+                yield
+        finally:
+            # The handler may have caught the rejection, or replaced it.
+            if rejections:
+                self._attempt.add_read_headers()
+                self._add_claim_members(rejections[0])
+                raise rejections[0]
 
     def _keeps_saved_rows(self, error: Exception) -> bool:
         """Whether the handler has failed by itself, so that a person's request would keep its saved rows."""
@@ -726,6 +758,14 @@ def _partly_applied(resource: str, cause: Rejection) -> Rejection:
         "owner can declare it `atomic`"
     )
     return Rejection("outcome_unknown", detail, applied="unknown", resource=resource, cause=cause.problem)
+
+
+def _unapproved_header(name: str) -> Rejection:
+    detail = (
+        f"the handler reads the header `{name}`, which the approved command lacks; request approval for this "
+        "`command`. If the route lists the header in `command_headers`, one approval is enough"
+    )
+    return Rejection("approval_required", detail)
 
 
 def _unexplained_change(resource: str) -> Rejection:

@@ -50,6 +50,7 @@ class Lookup:
             raise from_verdict(found)
 
         for record in found["records"].values():
+            record["headers"] = record.pop("kept_headers", None) or record["headers"]
             if record["headers"]:
                 record["headers"] = [pair for pair in record["headers"] if pair[0] not in PRIVATE_HEADERS]
         response = Response.json(found)

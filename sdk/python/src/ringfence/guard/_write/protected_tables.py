@@ -6,7 +6,8 @@ from .._common.messages import RESOURCE_HEADER, Response, version_headers
 from .._common.rejection import Json
 from .attempt import Attempt
 
-CHANGED_HEADER = "ringfence-changed"
+# The headers that the database determines, by their members in the result of `finish_write`.
+CHANGE_HEADERS = {"changed": "ringfence-changed", "created_resources": "ringfence-created"}
 
 
 def require_table(attempt: Attempt, verdict: Json) -> None:
@@ -24,8 +25,9 @@ def require_table(attempt: Attempt, verdict: Json) -> None:
 
 def report_changes(response: Response, result: Json) -> None:
     """Add the result of `finish_write` to a response, as the database has done to the stored one."""
-    if changed := result.get("changed"):
-        response.headers[CHANGED_HEADER] = changed
+    response.headers |= {
+        name: result[member] for member, name in CHANGE_HEADERS.items() if result.get(member)
+    }
     if result["protected"]:
         _report_version(response, result["version"])
     if created := result.get("created"):

@@ -13,7 +13,8 @@ from .._common.spellings import fold
 ROUTE_HEADER = "ringfence-route"
 # Marks a record whose fingerprint cannot be that of an unpaired form (see `upgrade`).
 PAIRED_HEADER = "ringfence-paired"
-# Marks a record whose command has every header that its dependencies read.
+# Marks a record whose command has every header that its dependencies read. Its value is `true`, or the
+# summary of the undeclared headers that its handler has read.
 READS_HEADER = "ringfence-reads"
 # The other guards store the last one.
 PRIVATE_HEADERS = (ROUTE_HEADER, PAIRED_HEADER, READS_HEADER, "ringfence-command")
@@ -33,6 +34,7 @@ _STORED_HEADERS = {
     "location",
     "preference-applied",
     "ringfence-changed",
+    "ringfence-created",
     "ringfence-read-position",
     "ringfence-resource",
     "ringfence-version",
@@ -62,32 +64,41 @@ def _segments(path: str) -> list[str]:
     return [each for each in decoded.split("/") if not _PREFIX.fullmatch(each)]
 
 
-def is_confidential(response: Response) -> bool:
+def is_confidential(response: Response, ignores_no_store: bool = False) -> bool:
     """Return whether a body must not be stored. An error issues no credential, but may name the field."""
     if response.status >= 400 or not response.body:
         return False
     directives = response.headers.get("cache-control", "").lower().split(",")
-    return "no-store" in map(str.strip, directives) or has_credential(response.body)
+    is_marked = "no-store" in map(str.strip, directives) and not ignores_no_store
+    return is_marked or has_credential(response.body)
 
 
 def stored_headers(
-    response: Response, route: str | None, is_paired: bool = False, has_reads: bool = False
+    response: Response, route: str | None, is_paired: bool = False, reads: str | None = None
 ) -> list[tuple[str, str]]:
     kept = [pair for pair in response.headers.items() if pair[0] in _STORED_HEADERS]
     if is_paired:
         kept.append((PAIRED_HEADER, "true"))
-    if has_reads:
-        kept.append((READS_HEADER, "true"))
+    if reads:
+        kept.append((READS_HEADER, reads))
     return [*kept, (ROUTE_HEADER, route)] if route else kept
 
 
 def storable(
-    response: Response | None, route: str | None = None, is_paired: bool = False, has_reads: bool = False
+    response: Response | None,
+    route: str | None = None,
+    is_paired: bool = False,
+    reads: str | None = None,
+    ignores_no_store: bool = False,
 ) -> Json:
     """Return the arguments of an SQL function that stores a response."""
-    if not response or len(response.body) > _MAX_STORED_BODY_BYTES or is_confidential(response):
+    if (
+        not response
+        or len(response.body) > _MAX_STORED_BODY_BYTES
+        or is_confidential(response, ignores_no_store)
+    ):
         return {"status": None, "headers": None, "body": None}
-    headers = stored_headers(response, route, is_paired, has_reads)
+    headers = stored_headers(response, route, is_paired, reads)
     return {"status": response.status, "headers": headers, "body": bytes(response.body)}
 
 

@@ -239,7 +239,7 @@ class Router(SimpleTestCase):
         assert self.conflicts("patch", url, {}, f"{oldest},{self.read(f'{url}?fields=id')}") == [resource]
 
         read = self.client.get(url, headers=BOT)
-        assert read[POSITION].rpartition("=")[0] == resource and "ETag" not in read
+        assert read[POSITION].startswith(f"{resource}=") and "ETag" in read
         assert not self.conflicts("patch", url, {}, f"{oldest},{read[POSITION]}")
         assert "=" not in self.read("/tags/absent/")
         assert "Ringfence-Resource" not in self.client.get(url)
