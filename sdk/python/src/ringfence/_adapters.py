@@ -338,7 +338,7 @@ def _admitting(
     if has_own_condition(request) and not invocation.has_read:
         write.finality = "unread"
     # A step has one key anyway.
-    if invocation.lost and not (is_gateway or current_step()):
+    if invocation.lost and not current_step():
         request.headers.update(key_header(invocation.lost.key))
     try:
         resend_if_lost(request, exchange)

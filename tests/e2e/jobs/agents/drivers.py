@@ -116,6 +116,8 @@ class Python:
             with suppress(*[httpx.HTTPError] if op.get("caught") else []):
                 return lease.step(op["step"], lambda: self._do(lease, op["effect"]), **op.get("options", {}))
             return "ignored"
+        if "retry_on_conflict" in op:
+            return lease.retry_on_conflict(self._do, lease, op["retry_on_conflict"])
         if "once" in op:
             resource, action = op.get("resource", f"order/{lease.job}/card"), op.get("action", "pay")
             pay = lease.once(resource, action, slot=lease.job, approval_wait=0)

@@ -128,6 +128,13 @@ def test_a_request_for_approval_without_positions_is_not_repeated(take, product)
     assert not step(take(), "create", product.get(""), create) and product.price == 90
 
 
+@pytest.mark.parametrize("driver", ["python"], indirect=True)
+def test_a_writing_tool_cannot_retry_on_conflict(take, product):
+    worker = take()
+    result = worker.run(worker.command("save", {"edit": 90}, [{"retry_on_conflict": product.post(90)}]))
+    assert "agent's writing tool" in result.text and product.price == 100
+
+
 @pytest.fixture
 def lease(shop, row):
     with shop.client.run("edit") as run, run.lease(f"product/{row.id}") as lease:

@@ -216,8 +216,9 @@ def test_job_edits_the_row_of_its_lost_creation(new_note, shop, retry, is_edited
     lease = note.take()
     text = "reworded" if retry == "other request" else text
     assert lease.step("create", lambda: create(note, lease, text)) == [note.order.resource]
-    # This read is newer than the response from which the job builds its edit.
-    lease.step("look", lambda: note.read(lease) and None)
+    if is_edited:
+        # This read is newer than the response from which the job builds its edit.
+        lease.step("look", lambda: note.read(lease) and None)
     with pytest.raises(WriteRejected) if is_edited else lease:
         lease.step("edit", lambda: note.write(lease, "job").status_code)
     assert note.text == ("person" if is_edited else "job")

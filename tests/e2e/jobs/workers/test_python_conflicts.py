@@ -2,7 +2,6 @@
 
 import asyncio
 import contextvars
-import threading
 from contextlib import suppress
 from uuid import uuid4
 
@@ -18,7 +17,7 @@ from harness import reserve_port
 from harness.api import HTTP
 from harness.gateway import DROP, Reply
 from harness.selection import first_in_ci
-from leases.python_client.senders import NO_CERTIFICATES, SENDERS
+from leases.python_client.senders import LOST, NO_CERTIFICATES, SENDERS
 
 from .marks import each_library
 from .test_conflicts import BUSY, each_service
@@ -115,7 +114,7 @@ def test_other_requests_of_the_client_are_not_resent(lease, note, shop, library)
 @each_library
 def test_write_that_never_left_is_the_function_s_to_handle(lease, note, library):
     note.request, note.url = SENDERS[library], f"http://127.0.0.1:{reserve_port()}/notes/1"
-    with pytest.raises(Exception, check=lambda error: type(error).__name__.startswith("Connect")):
+    with pytest.raises(LOST, check=lambda error: type(error).__name__.startswith("Connect")):
         lease.retry_on_conflict(note.write, "run")
 
 
@@ -131,6 +130,7 @@ def test_unknown_write_leaves_with_its_key_even_if_the_function_ignores_it(lease
     assert note.invocations == 1
 
 
+@each_service
 def test_later_calls_keep_the_key_of_a_copy_that_may_still_arrive(lease, note, shop):
     note.edits = ["second"]
     shop.script_writes(DROP)
@@ -161,15 +161,15 @@ def test_last_rejection_is_raised_with_its_changes(lease, note, monkeypatch):
     assert error.value.status == 412 and isinstance(error.value.__cause__, httpx.HTTPStatusError)
 
 
-def test_busy_write_does_not_count_as_lost(lease, note, shop):
-    def save_after_another_write(request):
-        other = threading.Thread(target=note.write, args=["first", "PATCH"])
-        other.start()
-        other.join()
-        return BUSY
+def test_busy_write_does_not_count_as_lost(lease, note, shop, pool):
+    def append():
+        # After another task's write, an equal copy of a lost one would be refused as ambiguous.
+        if note.invocations:
+            pool.submit(note.write, "first", "PATCH", params={"by": "other"}).result().raise_for_status()
+        return note.append()
 
-    shop.script_writes(save_after_another_write)
-    assert lease.retry_on_conflict(note.append).status_code == 200 and note.text == "first+run"
+    shop.script_writes(BUSY)
+    assert lease.retry_on_conflict(append).status_code == 200 and note.text == "first+run"
 
 
 def test_loss_of_the_lease_ends_the_calls(lease, note, shop):
@@ -260,6 +260,30 @@ def test_function_cannot_have_two_writes_in_progress(lease, note, shop, pool):
 
     gate = shop.front.hold(200)
     assert lease.retry_on_conflict(write_two) == 200 and len(note.keys) == 1
+
+
+@pytest.mark.matrix
+@each_service
+@each_library
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_job_records_one_write_with_each_library(client, shop, name, library, is_resumed):
+    assignment = client.assign_job(name, f"order/{name}")
+    with client.take(assignment) as job:
+        note = Note(shop, job, name)
+        note.edit("first")
+        note.request, note.edits = SENDERS[library], ["second"]
+        shop.script_writes(DROP, shop.forward, shop.lose_response)
+
+        def save():
+            job.retry_on_conflict(note.append)
+
+        if is_resumed:
+            job.resume()
+            save()
+        else:
+            job.step("save", save)
+    assert note.text == "second+run"
+    assert [each["outcome"] for each in client.get_job(assignment)["history"]].count("done") == 1
 
 
 def test_step_cannot_be_inside_the_function(client, name):

@@ -113,7 +113,7 @@ class Exchange:
         """Record a response for a job. Return whether the request must be resent."""
         if self._add_positions(request, response):
             return True
-        self._note_first_creation(request, response)
+        self._note_first_creation(request, deciding_response(request, response))
         self._raise_if_written(request, response)
         return False
 
@@ -252,8 +252,10 @@ class Exchange:
             self.count_in(*self._counters)
             self._overtaken = []
         self._was_sent = True
-        if self.invoked:
-            self.invoked.is_sent = True
+        if write := self.invoked:
+            write.is_sent = True
+            if write.response is not None and write.response.status_code in RESENT:
+                write.response = None
 
         self._overtake()
         has_ended = watch_send()

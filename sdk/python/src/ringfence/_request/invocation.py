@@ -86,7 +86,7 @@ class Invocation:
         self.reader = reader
         """The calling task, whose copies the write outdates."""
         self.lost = lost
-        """An earlier write of this call, of which a copy may still arrive at a guard."""
+        """An earlier write of this call, of which a copy may still arrive."""
         self.writer = secrets.token_hex(16)
         self.began, self.thread = tick(), threading.get_ident()
         self.reads = InvocationReads()
@@ -114,7 +114,7 @@ class Invocation:
                     )
             self.lost = self.lost_write()
             # A key excludes the lost copy only in the same database.
-            if self.lost and not is_gateway and self.lost.origin != origin:
+            if self.lost and self.lost.origin != origin:
                 raise self.lost.unknown()
             self.writes.append(write)
         return write
@@ -125,7 +125,7 @@ class Invocation:
         A 412 shows that no copy has committed. But a handler that chooses its rows, such as the next free
         seat, can choose others for a copy that is still on its way. Under one key, only one takes effect.
         """
-        lost = (each for each in self.writes if each.is_lost and not each.is_gateway)
+        lost = (each for each in self.writes if each.is_lost)
         return self.lost or next(lost, None)
 
     def note_read_by_post(self, write: InvokedWrite | None) -> None:

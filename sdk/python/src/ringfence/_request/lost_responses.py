@@ -47,6 +47,8 @@ def resend_if_lost(request: Any, exchange: Exchange) -> None:
         if not is_httpx and (name, module) == ("prepare_request", "requests.sessions"):
             return _wrap(frame.f_locals["self"].get_adapter(request.url), "send", _RequestsSend)
     log.debug("%s cannot be resent, because its client is unknown", exchange.invoked)
+    if is_httpx and exchange.invoked:
+        exchange.invoked.is_sent = True
 
 
 def _wrap(owner: Any, method: str, kind: "type[_Send]") -> None:
@@ -77,9 +79,10 @@ class _Send:
         write = exchange.invoked
         assert write
         while True:
+            # In this order, an invocation that is just ending either sees the write or stops it.
+            write.is_sent, write.response, sends = True, None, _sends_of(request)
             if not write.invocation.is_running:
                 refuse_late_write()
-            write.is_sent, write.response, sends = True, None, _sends_of(request)
             response, cause = None, None
             try:
                 response = await self._copy(request, write, options)
