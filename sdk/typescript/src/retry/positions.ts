@@ -48,20 +48,23 @@ export class TryPositions {
   /** `ofRun` has the run's oldest position of each epoch of the write's origin. */
   choose(ofRun: readonly string[], drafts: readonly Draft[]): Choice {
     const isRelevant = (position: string) => isOfDatabases(position, ofRun);
-    const read = this.#reads.flatMap(({ header }) => header.positions).filter(isRelevant);
-    const own = [...read, ...ofRun.filter((each) => ofSameDatabase(each, read).length === 0)].sort();
+    const read = this.#reads
+      .flatMap(({ header }) => header.positions)
+      .filter(isRelevant)
+      .sort();
+    const ofUnread = ofRun.filter((each) => ofSameDatabase(each, read).length === 0);
     const drafted = merge(drafts, isRelevant);
 
     const shown = this.#directReads(isRelevant);
     const onlyDrafted = [...drafted.direct].filter(([name]) => !shown.has(name));
     const [direct, versions] = [new Map<string, string>(), new Map<string, string>()];
     for (const [name, each] of [...onlyDrafted, ...shown]) {
-      const { position, version } = olderRead(each, own, drafted.direct.get(name), drafted.general);
+      const { position, version } = olderRead(each, read, drafted.direct.get(name), drafted.general);
       direct.set(name, position);
       if (version) versions.set(name, version);
     }
 
-    const general = [...oldestByEpoch([...own, ...drafted.general]).values()];
+    const general = [...oldestByEpoch([...read, ...ofUnread, ...drafted.general]).values()];
     const final = drafted.general.length > 0 ? "draft" : read.length === 0 ? "unread" : undefined;
     return { header: this.#format(new PositionHeader(general, direct, "", versions), shown.size > 0), final };
   }
@@ -118,7 +121,10 @@ function merge(
   return { general: general.sort(), direct };
 }
 
-/** Returns the older of the function's and the drafts' positions for the resource of `read`. Both lists are sorted. */
+/**
+ * Returns the older of the function's and the drafts' positions for the resource of `read`. Both lists are sorted. The
+ * run's oldest position has no part in this, or a draft that has run again would still conflict.
+ */
 function olderRead(
   read: DirectRead,
   own: readonly string[],
