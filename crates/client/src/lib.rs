@@ -84,6 +84,7 @@ mod nodes;
 mod query;
 mod reads;
 mod response;
+mod retry;
 mod run;
 #[doc(hidden)]
 pub mod settings;

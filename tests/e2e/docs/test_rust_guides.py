@@ -164,4 +164,4 @@ def test_the_agent_reads_again_after_a_persons_edit(binaries, env, tmp_path, cle
         wait_until("the agent writes", lambda: observer.execute(blocked).rowcount)
 
     assert agent.wait(60) == 0, agent.stderr
-    assert agent.stdout == 'someone has changed ["shop/products/1"]\n{"cents":180}\n'
+    assert agent.stdout == '{"cents":180}\n'

@@ -5,14 +5,18 @@
 use super::{
     describe, is_unsent,
     keys::{Identity, Sending, WriteKeys, digest_of},
-    response_of, whole,
+    response_of,
+    retry::InvocationWrite,
+    whole,
 };
 use crate::{
     Error, LeaseView,
-    hold::{MAX_GRANT_RENEWALS, wants_newer_grant},
+    hold::{GrantRenewals, wants_newer_grant},
     reads::{Location, Rejection, TaskReads, WriteReads},
+    retry::{CALL_HEADER, Invocation, Reply, check_outside},
 };
 use async_trait::async_trait;
+use bytes::Bytes;
 use http::{Extensions, HeaderValue, Method, header::CONTENT_TYPE};
 use http_body_util::BodyExt;
 use reqwest::{Request, Response};
@@ -30,21 +34,26 @@ const READ_HEADER: &str = "ringfence-read";
 #[derive(Clone, Default)]
 pub(super) struct WriteKey(Arc<OnceLock<IdempotencyKey>>);
 
+/// Marks a request from [`Http::read`](super::Http::read).
+#[derive(Clone, Copy)]
+pub(super) struct DeclaredRead;
+
 /// The tries of a write so far.
 #[derive(Clone, Default)]
-struct Tries {
+pub(super) struct Tries {
     /// The number of those that may have taken effect unseen.
-    in_doubt: u32,
+    pub(super) in_doubt: u32,
     /// The reason that the last one was not sent.
-    refusal: Option<Error>,
+    pub(super) refusal: Option<Error>,
 }
 
 fn tries(extensions: &mut Extensions) -> &mut Tries {
     extensions.get_or_insert_default()
 }
 
-fn is_read(request: &Request) -> bool {
+pub(crate) fn is_read(request: &Request, extensions: &Extensions) -> bool {
     matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
+        || extensions.get::<DeclaredRead>().is_some()
 }
 
 fn location_of(request: &Request) -> Location {
@@ -63,7 +72,8 @@ async fn keep_body(request: &mut Request) -> reqwest::Result<()> {
 /// The outer layer.
 pub(super) struct Identify {
     pub(super) keys: WriteKeys,
-    pub(super) lease: Option<LeaseId>,
+    pub(super) lease: Option<LeaseView>,
+    pub(super) invocation: Option<Invocation>,
 }
 
 impl Identify {
@@ -88,10 +98,30 @@ impl Identify {
         request.headers_mut().insert(IDEMPOTENCY_KEY_HEADER, value);
         Ok((Some(key.clone()), sending))
     }
+
+    /// Begins the one write of an invocation, whose body must be in memory for a resend.
+    async fn begin_in<'a>(
+        &self,
+        invocation: &'a Invocation,
+        request: &mut Request,
+        lease: &'a LeaseView,
+        shared: WriteKey,
+    ) -> Result<InvocationWrite<'a>> {
+        keep_body(request).await?;
+        let previous = invocation.begin_write().map_err(reqwest_middleware::Error::middleware)?;
+        if let Some(key) = invocation.lost_key() {
+            shared.0.get_or_init(|| key);
+        }
+        let (key, sending) =
+            self.begin(request, lease.id(), shared).await.inspect_err(|_| invocation.release(None))?;
+        Ok(InvocationWrite { invocation, lease, key, sending, previous })
+    }
 }
 
 /// Settles a write's key, unless its retry may still need it. `has_lost_try` is whether an earlier try had no outcome.
-fn settle(sending: Sending, response: &Response, has_lost_try: bool) {
+///
+/// Returns whether the write has had no effect.
+pub(super) fn settle(sending: Sending, response: &Response, has_lost_try: bool) -> bool {
     let error = response.extensions().get::<Rejection>().map_or("", |it| it.error.as_str());
     let is_undecided =
         [ErrorCode::OperationInProgress, ErrorCode::OutcomeUnknown].iter().any(|it| it.as_str() == error);
@@ -106,8 +136,12 @@ fn settle(sending: Sending, response: &Response, has_lost_try: bool) {
         ..=399 => sending.succeed(),
         // These can come before the target has looked up the key.
         401 | 403 | 404 | 409 | 425 | 429 if sending.is_retry || has_lost_try => {}
-        _ => sending.reject(),
+        _ => {
+            sending.reject();
+            return true;
+        }
     }
+    false
 }
 
 #[async_trait]
@@ -118,16 +152,27 @@ impl Middleware for Identify {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response> {
-        let Some(lease) = self.lease.filter(|_| !is_read(&request)) else {
+        let Some(lease) = self.lease.as_ref().filter(|_| !is_read(&request, extensions)) else {
             return next.run(request, extensions).await;
         };
-        let (key, sending) = self.begin(&mut request, lease, extensions.remove().unwrap_or_default()).await?;
+        let shared = extensions.remove().unwrap_or_default();
+        if let Some(invocation) = &self.invocation {
+            let write = self.begin_in(invocation, &mut request, lease, shared).await?;
+            return write.send(request, extensions, next).await;
+        }
+        check_outside(
+            lease.run(),
+            "another client has sent a write",
+            "use the client that the function gets",
+        )
+        .map_err(reqwest_middleware::Error::middleware)?;
+        let (key, sending) = self.begin(&mut request, lease.id(), shared).await?;
 
         let result = next.run(request, extensions).await;
         let Tries { in_doubt, refusal } = extensions.remove().unwrap_or_default();
         extensions.remove::<WriteReads>();
         match &result {
-            Ok(response) => settle(sending, response, in_doubt > 0),
+            Ok(response) => _ = settle(sending, response, in_doubt > 0),
             Err(_) if in_doubt > 0 || sending.is_retry => drop(sending),
             Err(_) => sending.reject(),
         }
@@ -155,13 +200,18 @@ impl Middleware for Authorize {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response> {
-        if !is_read(&request) {
+        if !is_read(&request, extensions) {
             return self.write(request, extensions, next).await;
         }
         let location = location_of(&request);
         request.headers_mut().insert(READ_HEADER, HeaderValue::from_static("true"));
+        if let Some(call) = self.reads.call_header().and_then(|text| text.parse().ok()) {
+            request.headers_mut().insert(CALL_HEADER, call);
+        }
+
+        let sent_after = self.reads.begin_read();
         let response = next.run(request, extensions).await?;
-        self.reads.note_read(&location, response.headers());
+        self.reads.note_read(&location, response.headers(), sent_after);
         Ok(response)
     }
 }
@@ -183,27 +233,26 @@ impl Authorize {
                 digest_of(&request)
             })
         };
-        let (mut positions, mut renewals) = (extensions.get_or_insert_with(begin).clone(), 0);
+        let (mut positions, mut renewals) =
+            (extensions.get_or_insert_with(begin).clone(), GrantRenewals::default());
 
         loop {
             if let Some(lease) = &self.lease {
                 // The check of the grant reports a loss.
                 lease.wait_while_frozen().await.ok();
             }
-            positions.set_header(request.headers_mut());
-            let grant = self.grant().inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
+            let grant = self.set_headers(&mut request, &positions);
+            let grant = grant.inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
             let grant = grant.map_err(reqwest_middleware::Error::middleware)?;
-            request.headers_mut().insert(GRANT_HEADER, grant.clone());
 
             let copy = request.try_clone();
             let (response, demand) = send(request, extensions, next.clone(), &mut positions).await?;
             let must_resend = match (demand, &self.lease) {
                 (Some(Demand::DirectRead), _) => true,
-                (Some(Demand::NewerGrant), Some(lease)) if renewals < MAX_GRANT_RENEWALS => {
-                    renewals += 1;
-                    lease.renew_grant(grant.to_str().unwrap_or_default()).await
+                (Some(Demand::NewerGrant(rejection)), Some(lease)) => {
+                    renewals.renew(lease, grant.to_str().unwrap_or_default(), &rejection).await
                 }
-                (Some(Demand::NewerGrant) | None, _) => false,
+                (Some(Demand::NewerGrant(_)) | None, _) => false,
             };
             match copy {
                 Some(copy) if must_resend => request = copy,
@@ -212,25 +261,31 @@ impl Authorize {
         }
     }
 
-    fn grant(&self) -> std::result::Result<HeaderValue, Error> {
+    /// Adds the grant and the positions, and returns the grant.
+    fn set_headers(
+        &self,
+        request: &mut Request,
+        positions: &WriteReads,
+    ) -> std::result::Result<HeaderValue, Error> {
         let lease = self.lease.as_ref().ok_or_else(|| {
             Error::Invalid(
-                "a job must record its writes; pass the request to `write.send` in a step".to_owned(),
+                "a job must record its writes; pass the request to `write.send` in a step, or send a search with `Http::read`".to_owned(),
             )
         })?;
         let mut grant = HeaderValue::from_str(&lease.authority()?.grant)
             .map_err(|error| Error::Invalid(error.to_string()))?;
         grant.set_sensitive(true);
+        request.headers_mut().insert(GRANT_HEADER, grant.clone());
+        positions.set_header(request.headers_mut())?;
         Ok(grant)
     }
 }
 
 /// The reason for which a guard's rejection calls for a resend.
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum Demand {
     /// The write's positions now have the read that its route requires.
     DirectRead,
-    NewerGrant,
+    NewerGrant(Box<http::Response<Bytes>>),
 }
 
 async fn send(
@@ -247,7 +302,10 @@ async fn send(
     };
     let is_certain = match &result {
         // A proxy can give up on a request that the service still executes.
-        Ok((response, demand)) => demand.is_some() || !matches!(response.status().as_u16(), 408 | 499..),
+        Ok((response, demand)) => {
+            let is_busy = positions.is_in_invocation() && response.extensions().get() == Some(&Reply::Busy);
+            demand.is_some() || is_busy || !matches!(response.status().as_u16(), 408 | 499..)
+        }
         Err(reqwest_middleware::Error::Reqwest(error)) => is_unsent(error),
         Err(reqwest_middleware::Error::Middleware(_)) => false,
     };
@@ -274,12 +332,13 @@ async fn inspect(
     let demand = if positions.receive(response.status(), response.headers(), response.body()) {
         Some(Demand::DirectRead)
     } else {
-        wants_newer_grant(&response).then_some(Demand::NewerGrant)
+        wants_newer_grant(&response).then(|| Demand::NewerGrant(Box::new(response.clone())))
     };
     if is_problem {
         positions.explain(&mut response);
-        let rejection = Rejection::parse(response.body());
+        let (rejection, reply) = (Rejection::parse(response.body()), Reply::of(&response));
         response.extensions_mut().insert(rejection);
+        response.extensions_mut().insert(reply);
     }
     Ok((response_of(response, url), demand))
 }

@@ -1,15 +1,18 @@
 //! The HTTP client for guarded services.
 mod keys;
 mod middleware;
+mod retry;
 
 use crate::{
     Error, ErrorKind, LeaseView, SendError,
-    reads::{Rejection, RunReads, TaskReads},
+    reads::{Drafts, Rejection, RunReads, TaskReads},
+    retry::Invocation,
 };
 use bytes::Bytes;
 use http_body_util::BodyExt;
 pub(crate) use keys::WriteKeys;
-use middleware::{Authorize, Identify, WriteKey};
+pub(crate) use middleware::is_read;
+use middleware::{Authorize, DeclaredRead, Identify, WriteKey};
 use reqwest::{IntoUrl, Method, ResponseBuilderExt, StatusCode, Url, redirect};
 use reqwest_middleware::{ClientWithMiddleware, Middleware, RequestBuilder};
 use std::{fmt, iter::successors, sync::Arc};
@@ -22,28 +25,15 @@ use std::{fmt, iter::successors, sync::Arc};
 ///
 /// # Remembered reads
 ///
-/// A write gets 412 if someone else has changed one of its rows since the run first read from that service. Then read
-/// each of [`resources_to_read`] at its own URL, and decide again:
+/// To edit what others also edit, read and write inside [`LeaseView::retry_on_conflict`].
 ///
-/// ```no_run
-/// # use ringfence_client::{RunLease, reqwest::{self, StatusCode}};
-/// # async fn example(lease: RunLease, url: &str) -> anyhow::Result<()> {
-/// let mut http = lease.http(reqwest::Client::builder())?;
-/// loop {
-///     let cents: u32 = http.get(url).send().await?.error_for_status()?.json().await?;
-///     let response = http.put(url).json(&(cents - cents / 10)).send().await?;
-///     if response.status() != StatusCode::PRECONDITION_FAILED {
-///         break;
-///     }
-/// }
-/// # Ok(())
-/// # }
-/// ```
+/// Without that call, a write gets 412 if someone else has changed one of its rows since the run first read from that
+/// service. Then read each of [`resources_to_read`] at its own URL, and decide again. Such a read counts only for the
+/// retry, which has the same method and URL, until that succeeds. A PUT or PATCH with the rejected body passes only if it
+/// changes no column that the other writer has changed. Otherwise it needs the new read's `ETag` in `If-Match`.
 ///
-/// Such a read counts only for the retry, which has the same method and URL, until that succeeds. It does not count for a
-/// PUT with the rejected body. To send that body again, set `If-Match` to the new read's `ETag`. A write with its own
-/// `If-Match`, `If-None-Match` or read position is sent as it is. The run knows nothing of a copy from another client or
-/// from before its start.
+/// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is. The run knows nothing of a copy from
+/// another client or from before its start.
 ///
 /// # Several tasks
 ///
@@ -80,6 +70,8 @@ pub struct Http {
     lease: Option<LeaseView>,
     reads: TaskReads,
     keys: WriteKeys,
+    /// Set in the client that the function of `retry_on_conflict` gets.
+    invocation: Option<Invocation>,
 }
 
 impl Http {
@@ -91,7 +83,16 @@ impl Http {
     ) -> Result<Self, Error> {
         let client = builder.redirect(redirect::Policy::none()).build();
         let client = client.map_err(|error| Error::Invalid(describe(&error)))?;
-        Ok(Self { client, middleware: Vec::new(), lease, keys, reads: run.new_task() })
+        Ok(Self { client, middleware: Vec::new(), lease, keys, reads: run.new_task(), invocation: None })
+    }
+
+    /// Returns the client of an invocation. `drafts` is `None` if its step has declared that it uses none.
+    pub(crate) fn for_invocation(&self, invocation: &Invocation, drafts: Option<Drafts>) -> Self {
+        Self {
+            reads: self.reads.for_invocation(drafts),
+            invocation: Some(invocation.clone()),
+            ..self.clone()
+        }
     }
 
     /// Adds a middleware, such as that of `reqwest-retry`.
@@ -107,13 +108,21 @@ impl Http {
     pub fn request(&mut self, method: Method, url: impl IntoUrl) -> RequestBuilder {
         let mut stack: Vec<Arc<dyn Middleware>> = vec![Arc::new(Identify {
             keys: self.keys.clone(),
-            lease: self.lease.as_ref().map(LeaseView::id),
+            lease: self.lease.clone(),
+            invocation: self.invocation.clone(),
         })];
         stack.extend(self.middleware.iter().cloned());
         stack.push(Arc::new(Authorize { lease: self.lease.clone(), reads: self.reads.clone() }));
 
         let client = ClientWithMiddleware::new(self.client.clone(), stack);
         client.request(method, url).with_extension(WriteKey::default())
+    }
+
+    /// Starts a request that changes nothing despite its method, such as a search by POST.
+    ///
+    /// Like a GET, it has neither a grant nor a key. The service must list its route as `unguarded`.
+    pub fn read(&mut self, method: Method, url: impl IntoUrl) -> RequestBuilder {
+        self.request(method, url).with_extension(DeclaredRead)
     }
 
     /// Starts a GET request.
@@ -152,13 +161,16 @@ impl Http {
 
 impl Clone for Http {
     /// Returns a handle for another task. See [Several tasks](Http#several-tasks).
+    ///
+    /// Inside [`LeaseView::retry_on_conflict`], a clone belongs to the same call of the function.
     fn clone(&self) -> Self {
         Self {
             client: self.client.clone(),
             middleware: self.middleware.clone(),
             lease: self.lease.clone(),
-            reads: self.reads.run().new_task(),
+            reads: if self.invocation.is_some() { self.reads.clone() } else { self.reads.run().new_task() },
             keys: self.keys.clone(),
+            invocation: self.invocation.clone(),
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) use freeze::FREEZE_POLL;
 pub use held::{Ending, HeldLease};
 pub use job::TakenJob;
 pub use keeper::{Keeper, Renewals};
-pub(crate) use outdated::{MAX_GRANT_RENEWALS, wants_newer_grant};
+pub(crate) use outdated::{GrantRenewals, wants_newer_grant};
 pub(crate) use revocations::Revocations;
 pub use view::{Authority, LeaseView, Lost, Status};
 

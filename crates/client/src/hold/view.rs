@@ -297,6 +297,12 @@ impl LeaseView {
         }
     }
 
+    /// Waits for `delay`, unless the lease is lost first.
+    pub(crate) async fn sleep(&self, delay: Duration) -> Result<(), Lost> {
+        tokio::time::timeout(delay, self.cancelled()).await.ok();
+        self.authority().map(drop)
+    }
+
     /// Makes the next renewal due now.
     pub(super) fn request_renewal(&self) {
         self.0.wants_renewal.store(true, Ordering::Relaxed);

@@ -3,7 +3,7 @@
 //! The worker only claims an operation under the step's key. The cluster starts that operation once it is approved, and
 //! ends it according to the step's events.
 use super::{JobError, StrictJob, freeze::is_freeze, invalid};
-use crate::{Error, OperationFilter};
+use crate::{Error, OperationFilter, reads::for_approval};
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
@@ -52,6 +52,9 @@ pub(super) fn claim_for(request: &Request<Bytes>, response: &Response<Bytes>) ->
         if let Some(value) = problem.get(name) {
             claim[name] = value.clone();
         }
+    }
+    if let Some(positions) = problem["read_positions"].as_str() {
+        claim["read_positions"] = for_approval(positions).into();
     }
     serde_json::from_str(&claim.to_string()).ok()
 }

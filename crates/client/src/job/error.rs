@@ -1,6 +1,6 @@
 //! The errors of a job, and the next step for each response that does not confirm a write.
 use super::{
-    PendingApproval,
+    FirstWrite, PendingApproval,
     write::{evidence, header},
 };
 use crate::{Error, ErrorKind, Lost, SendError, reads::Rejection, response::excerpt};
@@ -25,13 +25,13 @@ pub enum JobError {
     /// The service did not confirm the write. The message has its reason and the next step, so a model can act on it.
     #[error("{}", describe(.0))]
     Status(Box<Response<Bytes>>),
-    /// An earlier request of this step took effect, and this one did not. The error has the first response, if the
-    /// service can still return it.
+    /// An earlier request of this step took effect, and this one did not. The error has the resources that it has
+    /// created, and its response if the service can still return it.
     #[error(
-        "an earlier request of this step has taken effect; handle this error inside the step, and continue with its \
-         response, which a route without a guard does not store"
+        "an earlier request of this write has taken effect; handle this error, in a job inside the step, and continue with \
+         its `created` resources or its `response`, which a route without a guard does not store"
     )]
-    AlreadyWritten(Option<Box<Response<Bytes>>>),
+    AlreadyWritten(Box<FirstWrite>),
     /// The function of this step returned although its write was not confirmed. The step can run again.
     #[error(
         "the step `{0}` returned, but its write was not confirmed; return the write's error from the step"
@@ -57,7 +57,9 @@ impl JobError {
             Self::Lost(lost) => ErrorKind::of_lost(lost),
             Self::Send(SendError::NotSent(_)) => ErrorKind::Unavailable,
             Self::Send(SendError::NoAnswer(_)) => ErrorKind::OutcomeUnknown,
-            Self::Status(response) => diagnose(response).0,
+            Self::Status(response) => {
+                response.extensions().get::<Diagnosis>().map_or_else(|| diagnose(response).0, |it| it.kind)
+            }
             Self::ApprovalPending(_) => ErrorKind::ApprovalPending,
             Self::ApprovalDenied(_) => ErrorKind::ApprovalDenied,
             Self::AlreadyWritten(_) | Self::Unconfirmed(_) => ErrorKind::Other,
@@ -89,6 +91,14 @@ impl JobError {
     }
 }
 
+/// Replaces the usual meaning of a response, as its extension, if the client knows more.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Diagnosis {
+    pub(crate) kind: ErrorKind,
+    /// The next step, unless the response's detail has it.
+    pub(crate) advice: Option<&'static str>,
+}
+
 /// The members that mark a body as an error of ringfence. A service's own error can have a member `error` too.
 #[derive(Deserialize)]
 struct Coded {
@@ -100,7 +110,7 @@ struct Coded {
 }
 
 /// Returns the code of a guard's or the gateway's error. A preset's error format has it only in a header.
-fn code_of(response: &Response<Bytes>) -> Option<String> {
+pub(crate) fn code_of(response: &Response<Bytes>) -> Option<String> {
     let in_body = || Some(serde_json::from_slice::<Coded>(response.body()).ok()?.error);
     header(response, "ringfence-error").map(str::to_owned).or_else(in_body)
 }
@@ -157,9 +167,14 @@ fn describe(response: &Response<Bytes>) -> String {
     summary.extend(resource.map(|resource| format!(" for {resource}")));
     summary.extend((!reason.is_empty()).then(|| format!(": {}", reason.trim_end_matches('.'))));
 
-    let mut sentences = vec![summary, diagnose(response).1.to_owned()];
-    let resources = Rejection::parse(response.body()).resources;
-    sentences.extend((!resources.is_empty()).then(|| format!("Read: {}", resources.join(", "))));
+    let mut sentences = vec![summary];
+    let Rejection { resources, same_body, .. } = Rejection::parse(response.body());
+    if let Some(Diagnosis { advice, .. }) = response.extensions().get() {
+        sentences.extend(advice.map(str::to_owned));
+    } else if !same_body {
+        sentences.push(diagnose(response).1.to_owned());
+        sentences.extend((!resources.is_empty()).then(|| format!("Read: {}", resources.join(", "))));
+    }
     sentences.join(". ")
 }
 

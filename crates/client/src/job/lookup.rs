@@ -1,6 +1,6 @@
 //! Asks guarded services which of a job's writes they have.
 use super::{
-    JobError, StrictJob,
+    FirstWrite, JobError, StrictJob,
     advice::{label_of, warn_of_origin},
     invalid,
     moves::{declaration_for, origin_of},
@@ -11,7 +11,7 @@ use super::{
 use crate::SendError;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http::{Request, Response};
+use http::Request;
 use ringfence_protocol::{
     GRANT_HEADER, Name, OperationState,
     api::{
@@ -201,19 +201,8 @@ impl StrictJob {
         Ok(serde_json::from_slice(response.body()).ok().map(|result| Found { result, guard }))
     }
 
-    /// Returns the stored response of a write that is done, if its guard or its operation still has it.
-    pub(super) async fn first_response(
-        &self,
-        entry: &HistoryEntry,
-    ) -> Result<Option<Response<Bytes>>, JobError> {
-        let build = |status: Option<u16>, headers: Vec<(String, String)>, body: Option<Vec<u8>>| {
-            let head = Response::builder().status(status?);
-            headers
-                .into_iter()
-                .fold(head, |head, (name, value)| head.header(name, value))
-                .body(body?.into())
-                .ok()
-        };
+    /// Returns what the guard or the operation of a write that is done still has of its response.
+    pub(super) async fn first_write(&self, entry: &HistoryEntry) -> Result<Box<FirstWrite>, JobError> {
         let decode = |text: &str| BASE64_STANDARD.decode(text).ok();
 
         let Some(operation) = entry.operation else {
@@ -221,7 +210,9 @@ impl StrictJob {
                 .look_up(&[entry], true)
                 .await?
                 .and_then(|(mut found, _)| found.result.records.remove(&entry.key));
-            return Ok(record.and_then(|it| build(it.status, it.headers?, decode(&it.body?))));
+            let first = record
+                .map(|it| FirstWrite::stored(it.status, it.headers, it.body.as_deref().and_then(decode)));
+            return Ok(first.unwrap_or_default());
         };
 
         let result = self.taken.client().api().operation(operation).await?.body.result.unwrap_or_default();
@@ -231,6 +222,6 @@ impl StrictJob {
             values.iter().filter_map(move |value| Some((name.clone(), value.as_str()?.to_owned())))
         });
         let body = stored["text"].as_str().map(Into::into).or_else(|| decode(stored["base64"].as_str()?));
-        Ok(build(result.status, headers.collect(), body))
+        Ok(FirstWrite::stored(result.status, Some(headers.collect()), body))
     }
 }

@@ -19,14 +19,18 @@ mod advice;
 mod approval;
 mod builder;
 mod error;
+mod first_write;
 mod freeze;
 mod history;
+mod invocation;
 mod lookup;
 mod manage;
 mod moves;
 mod pending;
 mod probes;
 mod refused;
+#[cfg(feature = "reqwest")]
+mod retry;
 pub(crate) mod route;
 mod routing;
 mod step_reads;
@@ -36,14 +40,21 @@ mod write;
 
 pub use builder::JobBuilder;
 pub use error::JobError;
+pub(crate) use error::{Diagnosis, code_of};
+pub use first_write::FirstWrite;
 pub use history::{Resumed, describe};
 pub use pending::PendingApproval;
 pub use ringfence_protocol::api::{JobFilter, JobState, StuckBecause};
 #[cfg(feature = "reqwest")]
 pub use worker::{Job, WorkerBuilder};
 pub use write::JobWrite;
+#[cfg(feature = "reqwest")]
+pub(crate) use write::is_already_written;
 
-use crate::{Call, Client, Error, Exchange, KeepAlive, SendError, TakenJob, reads::TaskReads};
+use crate::{
+    Call, Client, Error, Exchange, KeepAlive, LeaseView, SendError, TakenJob, reads::TaskReads,
+    retry::check_outside,
+};
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
@@ -288,6 +299,12 @@ impl StrictJob {
         task: Option<TaskReads>,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
+        check_outside(
+            LeaseView::run(&self.taken),
+            "a step was called",
+            "call `retry_on_conflict` inside the step",
+        )
+        .map_err(JobError::from)?;
         let begin = call.begin.clone();
         let (step, is_rerunnable) = (begin.step.clone(), begin.rerunnable);
         // The function can have an effect that no guard sees.

@@ -97,7 +97,7 @@ impl StrictJob {
             self.resolve_command(step.as_str(), "--again")
         );
 
-        let stored = if entry.operation.is_some() { self.first_response(entry).await? } else { None };
+        let stored = if entry.operation.is_some() { self.first_write(entry).await?.response } else { None };
         let bare = || Response::builder().status(entry.status.unwrap_or_default()).body(Bytes::new());
         Err(JobError::Status(Box::new(stored.map_or_else(bare, Ok).map_err(invalid)?)))
     }

@@ -1,5 +1,5 @@
 //! Stores read positions with a step's result, so that its replay does not pass for a fresh read.
-use crate::reads::{ChangeEvent, Redone, Saved, StepReads, TaskReads, is_write_event};
+use crate::reads::{ChangeEvent, Drafts, Redone, Saved, StepReads, TaskReads, is_write_event};
 use ringfence_protocol::{
     Reason,
     api::{HistoryEntry, HistoryOutcome},
@@ -82,6 +82,8 @@ struct State {
     /// The numbers of the steps that have ended with a 412.
     stale: BTreeMap<Option<Reason>, u64>,
     has_fixed_draft: bool,
+    /// The stored headers of the steps that have a result and no write, by entry.
+    drafts: BTreeMap<u64, Option<Saved>>,
 }
 
 impl JobReads {
@@ -110,9 +112,22 @@ impl JobReads {
     }
 
     pub(super) fn note_result(&self, entry: &HistoryEntry, is_rerunnable: bool, stored: Option<&str>) {
-        let may_have_read = saved_in(stored).is_none_or(|saved| !saved.is_empty());
+        let saved = saved_in(stored);
+        let may_have_read = saved.as_ref().is_none_or(|saved| !saved.is_empty());
         let is_unwritten = matches!(entry.outcome, HistoryOutcome::NotDone | HistoryOutcome::Lost);
-        self.lock().has_fixed_draft |= may_have_read && is_unwritten && !is_rerunnable;
+
+        let mut state = self.lock();
+        state.has_fixed_draft |= may_have_read && is_unwritten && !is_rerunnable;
+        if is_unwritten {
+            state.drafts.insert(entry.number, saved);
+        }
+    }
+
+    #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "only `retry_on_conflict` needs them"))]
+    pub(super) fn drafts(&self) -> Drafts {
+        let mut drafts = Drafts::default();
+        self.lock().drafts.values().for_each(|saved| drafts.add(saved.as_ref()));
+        drafts
     }
 
     pub(super) fn note_replay(

@@ -241,7 +241,7 @@ impl Middleware for CountReads {
         extensions: &mut http::Extensions,
         next: Next<'_>,
     ) -> reqwest_middleware::Result<reqwest::Response> {
-        self.0.fetch_add(u64::from(request.method().is_safe()), Ordering::Relaxed);
+        self.0.fetch_add(u64::from(guarded::is_read(&request, extensions)), Ordering::Relaxed);
         next.run(request, extensions).await
     }
 }

@@ -1,6 +1,6 @@
 //! The one write of a step, or a write of a resumed attempt.
 use super::{
-    JobError, StrictJob,
+    Diagnosis, FirstWrite, JobError, StrictJob,
     advice::warn_of_origin,
     approval::{self, DENIED_HEADER, Decision},
     invalid,
@@ -10,13 +10,16 @@ use super::{
 };
 use crate::{
     Error, ErrorKind, OperationFilter, SendError, fresh_key,
-    hold::{MAX_GRANT_RENEWALS, wants_newer_grant},
+    header_budget::try_fit_headers,
+    hold::{GrantRenewals, wants_newer_grant},
     reads::{Location, TaskReads, WriteReads, content_digest},
+    retry::{Invocation, Reply},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
-    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, Name, OperationState, Problem, READ_POSITION_HEADER, Reason,
+    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, Name, OperationState, Problem, READ_POSITION_HEADER,
+    REPLAYED_HEADER, Reason,
     api::{
         CancelReason, FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, Operation, SendWrite,
         WriteFinding,
@@ -24,7 +27,7 @@ use ringfence_protocol::{
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
 use serde::Deserialize;
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Each round follows a request for approval that has ended without a decision.
@@ -36,16 +39,18 @@ const DECLARE_ROUTING: &str = ". The two requests seem to reach different databa
 /// The permission to make one write. After an error, the same write can be sent again.
 #[derive(Debug)]
 pub struct JobWrite<'a> {
-    job: &'a StrictJob,
+    pub(super) job: &'a StrictJob,
     announcement: SendWrite,
     pub(super) entry: HistoryEntry,
     /// An outcome that the cluster does not have yet. A step reports it with its end.
     pub(super) finding: Option<WriteFinding>,
     /// Whether a request was made, and no response has shown its effect.
     pub(super) is_unconfirmed: bool,
-    has_written: bool,
+    pub(super) has_written: bool,
+    /// Whether a request under the current key has no outcome, so that it can still take effect.
+    pub(super) is_in_doubt: bool,
     /// The last evidence about a request to a guard, or `None` if that request may have taken effect unseen.
-    last_evidence: Option<FindingKind>,
+    pub(super) last_evidence: Option<FindingKind>,
     /// The method and path of a gateway request without a known outcome. The cluster may not have seen it.
     unanswered: Option<String>,
     /// The version with which the last request was rejected as stale.
@@ -57,9 +62,13 @@ pub struct JobWrite<'a> {
     /// The missing writes of earlier attempts that have the name of this resumed one, until its first request.
     missing: Vec<HistoryEntry>,
     /// The reads of the step, if its job remembers any.
-    task: Option<TaskReads>,
+    pub(super) task: Option<TaskReads>,
     /// The read positions of the write that is being sent.
-    positions: Option<WriteReads>,
+    pub(super) positions: Option<WriteReads>,
+    /// The invocation of `retry_on_conflict` that is running. `task` then has its reads.
+    pub(super) invocation: Option<Invocation>,
+    #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "only `retry_on_conflict` reads it"))]
+    pub(super) uses_drafts: bool,
 }
 
 /// The members of an error that describe the record of a key.
@@ -99,6 +108,12 @@ pub(super) fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
     }
 }
 
+/// Returns whether a response rejects a request because an earlier one with its key has taken effect.
+#[cfg(feature = "reqwest")]
+pub(crate) fn is_already_written(response: &Response<Bytes>) -> bool {
+    evidence(response) == Some(FindingKind::Done) && !is_success(response)
+}
+
 fn is_success(response: &Response<Bytes>) -> bool {
     let is_committed = header(response, "ringfence-outcome").is_some();
     match header(response, "ringfence-state") {
@@ -128,7 +143,11 @@ fn outcome_unknown(detail: &str) -> JobError {
 }
 
 /// Returns the version and the read positions that a request required, if it was rejected as stale.
-fn stale_condition(request: &Request<Bytes>, response: &Response<Bytes>) -> Option<String> {
+fn stale_condition(
+    request: &Request<Bytes>,
+    response: &Response<Bytes>,
+    is_in_invocation: bool,
+) -> Option<String> {
     let is_stale = response.status() == 412
         || header(response, "ringfence-error") == Some(ErrorCode::StaleVersion.as_str());
     let version = ["if-match", "ringfence-if-version"]
@@ -138,7 +157,11 @@ fn stale_condition(request: &Request<Bytes>, response: &Response<Bytes>) -> Opti
     // The cluster only compares conditions, and positions can be long.
     let mut condition = version.unwrap_or_default().to_owned();
     for positions in request.headers().get_all(READ_POSITION_HEADER) {
-        condition.push_str(&sha256_hex(positions.as_bytes()));
+        // Each invocation has a new ID, which would keep the cluster from seeing that every attempt is rejected alike.
+        let without_writer =
+            positions.to_str().ok().and_then(|it| it.split_once(",writer=")).filter(|_| is_in_invocation);
+        condition
+            .push_str(&sha256_hex(without_writer.map_or(positions.as_bytes(), |(rest, _)| rest.as_bytes())));
     }
     is_stale.then_some(condition)
 }
@@ -170,6 +193,7 @@ impl<'a> JobWrite<'a> {
             finding: None,
             is_unconfirmed,
             has_written: false,
+            is_in_doubt: is_unconfirmed,
             last_evidence: None,
             unanswered: None,
             stale: None,
@@ -179,6 +203,8 @@ impl<'a> JobWrite<'a> {
             missing: Vec::new(),
             task: None,
             positions: None,
+            invocation: None,
+            uses_drafts: true,
         }
     }
 
@@ -243,7 +269,7 @@ impl<'a> JobWrite<'a> {
             .task
             .as_ref()
             .map(|task| task.begin_write(request.method(), location, request.headers(), digest));
-        self.dispatch(&request, Some(target)).await
+        self.start(request, Some(target)).await
     }
 
     /// Sends the write to the gateway, with its key and the run's credential.
@@ -252,10 +278,21 @@ impl<'a> JobWrite<'a> {
     /// As for [`Self::to_guard`].
     pub async fn to_gateway(&mut self, request: Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         self.positions = None;
-        self.dispatch(&request, None).await
+        self.start(request, None).await
     }
 
-    async fn dispatch(
+    async fn start(
+        &mut self,
+        request: Request<Bytes>,
+        target: Option<String>,
+    ) -> Result<Response<Bytes>, JobError> {
+        match self.invocation.clone() {
+            Some(invocation) => Box::pin(self.dispatch_in(&invocation, request, target)).await,
+            None => self.dispatch(&request, target).await,
+        }
+    }
+
+    pub(super) async fn dispatch(
         &mut self,
         request: &Request<Bytes>,
         target: Option<String>,
@@ -301,9 +338,7 @@ impl<'a> JobWrite<'a> {
             let denied = earlier.filter(|it| it.cancel_reason == Some(CancelReason::ApprovalDenied));
             result = Box::pin(self.resend_with_approval(request, result, denied)).await;
         }
-        if let (Some(positions), Err(JobError::AlreadyWritten(Some(first)))) = (&self.positions, &result) {
-            positions.note_changes(first.headers(), false);
-        }
+        self.adopt_first_copy(&result);
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
         self.is_unconfirmed = !self.has_written;
         let is_unanswered =
@@ -318,6 +353,19 @@ impl<'a> JobWrite<'a> {
             self.report().await.ok();
         }
         result
+    }
+
+    /// Lets later steps treat the write as their own work, if only an earlier copy of it has taken effect.
+    fn adopt_first_copy(&self, result: &Result<Response<Bytes>, JobError>) {
+        let Some(positions) = &self.positions else { return };
+        match result {
+            Ok(replay) if replay.headers().contains_key(REPLAYED_HEADER) => positions.adopt(replay.headers()),
+            Err(JobError::AlreadyWritten(first)) if !first.headers.is_empty() => {
+                positions.adopt(&first.headers);
+                positions.note_changes(&first.headers, false);
+            }
+            Ok(_) | Err(_) => {}
+        }
     }
 
     async fn note_approval(&mut self, error: Option<&mut JobError>) {
@@ -436,7 +484,7 @@ impl<'a> JobWrite<'a> {
 
     /// Sends the write, and again if the guard asks for a direct read or a newer grant, or after a freeze.
     async fn exchange(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
-        let (mut request, mut renewals) = (request.clone(), 0);
+        let (mut request, mut renewals) = (request.clone(), GrantRenewals::default());
         loop {
             // The write is not announced yet, so its outcome stays known if the worker dies meanwhile.
             if self.job.taken.is_frozen() {
@@ -444,10 +492,13 @@ impl<'a> JobWrite<'a> {
                 Box::pin(self.job.taken.wait_while_frozen()).await?;
             }
             if let Some(positions) = &self.positions {
-                positions.set_header(request.headers_mut());
+                positions.set_header(request.headers_mut())?;
             }
             let grant = Arc::clone(&self.job.taken.grants().borrow().grant);
-            let mut result = self.exchange_once(&request).await;
+            let mut result = match self.invocation.clone() {
+                Some(invocation) => Box::pin(self.exchange_until_answered(&invocation, &request)).await,
+                None => self.exchange_once(&request).await,
+            };
             let response = match &mut result {
                 Ok(response) => response,
                 Err(JobError::Status(response)) => response.as_mut(),
@@ -459,10 +510,9 @@ impl<'a> JobWrite<'a> {
                 self.finding.iter_mut().for_each(|finding| finding.status = None);
                 continue;
             }
-            let may_renew = renewals < MAX_GRANT_RENEWALS && self.announcement.target.is_some();
-            if may_renew && wants_newer_grant(response) && Box::pin(self.job.taken.renew_grant(&grant)).await
+            if self.announcement.target.is_some()
+                && Box::pin(renewals.renew(&self.job.taken, &grant, response)).await
             {
-                renewals += 1;
                 continue;
             }
             let Some(positions) = &mut self.positions else { return result };
@@ -473,7 +523,10 @@ impl<'a> JobWrite<'a> {
         }
     }
 
-    async fn exchange_once(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
+    pub(super) async fn exchange_once(
+        &mut self,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Bytes>, JobError> {
         self.is_unconfirmed = true;
         self.report().await?;
         let parts = self.job.routing.parts_of(request);
@@ -488,15 +541,18 @@ impl<'a> JobWrite<'a> {
 
         self.job.sent_parts().insert(self.entry.key.clone(), parts);
 
-        let sent = (self.job.http)(self.authorized(request)?).await;
-        let kind = match &sent {
-            Ok(response) => evidence(response),
+        let had_copy = mem::replace(&mut self.is_in_doubt, true);
+        let mut sent = (self.job.http)(self.authorized(request)?).await;
+        let kind = match &mut sent {
+            Ok(response) => self.evidence_of(response),
             Err(SendError::NotSent(_)) => Some(FindingKind::Rejected),
             Err(SendError::NoAnswer(_)) => None,
         };
         tracing::debug!(self.entry.number, ?kind, "a write was sent");
+        self.is_in_doubt = kind.is_none_or(|kind| kind == FindingKind::Rejected && had_copy);
         let response = sent.as_ref().ok();
-        self.stale = response.and_then(|response| stale_condition(request, response));
+        self.stale =
+            response.and_then(|response| stale_condition(request, response, self.invocation.is_some()));
         self.finding = kind.map(|kind| WriteFinding {
             number: self.entry.number,
             sends: self.entry.sends,
@@ -529,8 +585,27 @@ impl<'a> JobWrite<'a> {
         }
 
         let may_be_done = kind == Some(FindingKind::Done) || self.entry.outcome == HistoryOutcome::Done;
-        let earlier = if may_be_done { self.already_written().await? } else { None };
-        Err(earlier.unwrap_or_else(|| JobError::Status(Box::new(response))))
+        match if may_be_done { self.already_written().await? } else { None } {
+            // A service that answers no lookups still describes the write in its rejection.
+            Some(JobError::AlreadyWritten(first))
+                if first.headers.is_empty() && kind == Some(FindingKind::Done) =>
+            {
+                Err(JobError::AlreadyWritten(FirstWrite::new(
+                    first.response,
+                    response.into_parts().0.headers,
+                )))
+            }
+            earlier => Err(earlier.unwrap_or_else(|| JobError::Status(Box::new(response)))),
+        }
+    }
+
+    /// Like [`evidence`]. An invocation takes `busy` for a rejection, because it resends every write that may be lost.
+    fn evidence_of(&self, response: &mut Response<Bytes>) -> Option<FindingKind> {
+        if self.invocation.is_none() || Reply::of(response) != Reply::Busy {
+            return evidence(response);
+        }
+        response.extensions_mut().insert(Diagnosis { kind: ErrorKind::Unavailable, advice: None });
+        Some(FindingKind::Rejected)
     }
 
     /// Records at once a success of which the service keeps no record, so that no retry sends the write again.
@@ -594,7 +669,7 @@ impl<'a> JobWrite<'a> {
         if is_unguarded(&self.entry) {
             // The worker may have stopped between the mark and the finding.
             self.finding = Some(self.finding_of(FindingKind::Done));
-            return Err(self.already_written().await?.unwrap_or(JobError::AlreadyWritten(None)));
+            return Err(self.already_written().await?.unwrap_or(JobError::AlreadyWritten(Box::default())));
         }
         let check =
             Box::pin(self.job.check_resend(&self.entry, parts, self.announcement.route.as_deref())).await?;
@@ -631,9 +706,7 @@ impl<'a> JobWrite<'a> {
         };
         if operation.state == OperationState::Succeeded {
             self.entry.operation = Some(operation.id);
-            return Ok(Some(JobError::AlreadyWritten(
-                self.job.first_response(&self.entry).await?.map(Box::new),
-            )));
+            return Ok(Some(JobError::AlreadyWritten(self.job.first_write(&self.entry).await?)));
         }
 
         if operation.has_not_begun() || operation.state.is_terminal() {
@@ -642,7 +715,7 @@ impl<'a> JobWrite<'a> {
         Ok(None)
     }
 
-    fn authorized(&self, request: &Request<Bytes>) -> Result<Request<Bytes>, JobError> {
+    pub(super) fn authorized(&self, request: &Request<Bytes>) -> Result<Request<Bytes>, JobError> {
         let (mut request, grant) = (request.clone(), self.job.taken.authority()?.grant);
         let (name, value) = match self.announcement.target {
             Some(_) => (GRANT_HEADER, grant.to_string()),
@@ -656,7 +729,7 @@ impl<'a> JobWrite<'a> {
         value.set_sensitive(true);
         request.headers_mut().insert(name, value);
         request.headers_mut().insert(IDEMPOTENCY_KEY_HEADER, self.entry.key.parse().map_err(invalid)?);
-        crate::fit_headers(request.headers_mut());
+        try_fit_headers(request.headers_mut())?;
         Ok(request)
     }
 
@@ -671,7 +744,7 @@ impl<'a> JobWrite<'a> {
         let Some(entry) = done else { return Ok(None) };
 
         self.finding = None;
-        Ok(Some(JobError::AlreadyWritten(self.job.first_response(entry).await?.map(Box::new))))
+        Ok(Some(JobError::AlreadyWritten(self.job.first_write(entry).await?)))
     }
 
     pub(super) async fn report(&mut self) -> Result<(), JobError> {
@@ -688,7 +761,7 @@ mod tests {
 
     fn condition(status: u16, positions: &str) -> Option<String> {
         let request = Request::builder().header(READ_POSITION_HEADER, positions).body(Bytes::new()).unwrap();
-        stale_condition(&request, &Response::builder().status(status).body(Bytes::new()).unwrap())
+        stale_condition(&request, &Response::builder().status(status).body(Bytes::new()).unwrap(), false)
     }
 
     #[test]

@@ -24,6 +24,8 @@ const MAX_GENERAL: usize = 16;
 const MAX_OUTDATED_BYTES: usize = 2048;
 /// A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write.
 pub(super) const FOREIGN: &str = "00000000000000000000.0000000000000";
+/// Asks the guard to check every resource with a direct read.
+pub(crate) const CHECKED: &str = "reads=checked";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DirectRead {
@@ -41,6 +43,10 @@ pub(super) struct PositionHeader {
     pub(super) writer: Option<String>,
     /// The resources of which the writer has no current copy, because of its own changes, oldest first.
     pub(super) outdated: Vec<String>,
+    /// For a body that was first sent before a direct read, the position on which it was then based.
+    pub(super) bodies: Ordered<String>,
+    /// Whether the guard is to check the direct reads, also of resources that the write does not change.
+    pub(super) is_checked: bool,
 }
 
 pub(super) fn epoch_of(position: &str) -> &str {
@@ -122,6 +128,11 @@ impl PositionHeader {
     pub(super) fn has_positions(&self) -> bool {
         self.positions().next().is_some()
     }
+
+    /// Returns whether the formatted header would lack a read that the guard must check.
+    pub(super) fn drops_checked_read(&self) -> bool {
+        self.is_checked && Self::parse(&self.to_string()).direct.entries().len() < self.direct.entries().len()
+    }
 }
 
 impl fmt::Display for PositionHeader {
@@ -136,7 +147,9 @@ impl fmt::Display for PositionHeader {
                 general.push(position);
             }
         }
-        let writer: Vec<String> = self.writer.iter().map(|id| format!("writer={id}")).collect();
+        let checked = self.is_checked.then(|| CHECKED.to_owned());
+        let ending: Vec<String> =
+            checked.into_iter().chain(self.writer.iter().map(|id| format!("writer={id}"))).collect();
 
         // No resource has the version 0.
         let latest = &self.outdated[self.outdated.len().saturating_sub(MAX_DIRECT_READS)..];
@@ -147,15 +160,18 @@ impl fmt::Display for PositionHeader {
 
         // Each item counts with a comma, of which the last has none. A resource whose read is dropped gets the general
         // positions, which are older.
-        let mut size: usize = general.iter().chain(&outdated).chain(&writer).map(|item| item.len() + 1).sum();
-        let (mut reads, mut kept) = (Vec::new(), Vec::new());
+        let mut size: usize = general.iter().chain(&outdated).chain(&ending).map(|item| item.len() + 1).sum();
+        let (mut reads, mut bodies, mut kept) = (Vec::new(), Vec::new(), Vec::new());
         for (name, read) in self.direct.entries().iter().rev().take(MAX_DIRECT_READS) {
             let item = format!("{name}={}", read.position);
-            if size + item.len() > MAX_BYTES {
+            let body = self.bodies.get(name).map(|position| format!("{name};body={position}"));
+            let bytes = item.len() + body.as_ref().map_or(0, |body| body.len() + 1);
+            if size + bytes > MAX_BYTES {
                 break;
             }
-            size += item.len() + 1;
+            size += bytes + 1;
             reads.insert(0, item);
+            bodies.splice(..0, body);
             kept.push((name, read));
         }
 
@@ -170,7 +186,7 @@ impl fmt::Display for PositionHeader {
             size += item.len() + 1;
             versions.insert(0, item);
         }
-        f.write_str(&[general, versions, outdated, reads, writer].concat().join(","))
+        f.write_str(&[general, versions, outdated, reads, bodies, ending].concat().join(","))
     }
 }
 
@@ -192,5 +208,5 @@ pub(super) fn shorten_joined(text: &str) -> String {
 }
 
 fn versioned_resource(item: &str) -> Option<&str> {
-    item.split_once(';').map(|(name, _)| name)
+    item.split_once(';').filter(|(_, rest)| !rest.starts_with("body=")).map(|(name, _)| name)
 }

@@ -4,18 +4,23 @@
 #![cfg_attr(not(feature = "reqwest"), allow(dead_code, reason = "only the HTTP client makes reads"))]
 mod actions;
 mod header;
+mod invocation;
 mod ordered;
 mod remembered;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use crate::{Error, ErrorKind, header_budget::try_fit_headers, job::Diagnosis};
 pub(crate) use actions::{ChangeEvent, is_write_event};
 use bytes::Bytes;
+pub(crate) use header::CHECKED;
 use header::{DirectRead, PositionHeader, shorten_joined};
 use http::{
     HeaderMap, HeaderValue, Method, Response, StatusCode, Uri,
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
+use invocation::InvocationReads;
+pub(crate) use invocation::{Drafts, Final};
 use ordered::Ordered;
 use remembered::{CURRENT_STEP, PendingWrite, Reader, RememberedReads};
 use ringfence_protocol::{
@@ -29,8 +34,8 @@ use std::{
 };
 
 const OWN_CONDITIONS: [&str; 4] = [READ_POSITION_HEADER, "if-match", "if-none-match", IF_VERSION_HEADER];
-const OLD_BODY: &str = "this body was first sent before that read, so the read does not count for it; build the body \
-    from the new read, or if you have decided on the same one, send that read's ETag in `If-Match`";
+const NO_DIRECT_READ: &str = "no direct read of this resource has followed the previous 412, and a list, a query or a \
+    search does not resolve a conflict here; read and write inside `retry_on_conflict`, in which every read does";
 
 /// The headers on which a step's result is based, by origin.
 pub(crate) type Saved = BTreeMap<String, String>;
@@ -83,6 +88,8 @@ pub(crate) fn content_digest(query: Option<&str>, headers: &HeaderMap, mut body:
 pub(crate) struct Rejection {
     pub(crate) error: String,
     pub(crate) resources: Vec<String>,
+    /// Whether the body is older than the reads, so that no further read helps.
+    pub(crate) same_body: bool,
 }
 
 impl Rejection {
@@ -101,6 +108,24 @@ fn positions_in(headers: &HeaderMap) -> String {
     values.map(|value| String::from_utf8_lossy(value.as_bytes())).collect::<Vec<_>>().join(",")
 }
 
+/// Returns whether a response is that of a read by POST. Only a guarded write has a writer.
+pub(crate) fn is_read_response(headers: &HeaderMap) -> bool {
+    let received = PositionHeader::parse(&positions_in(headers));
+    received.has_positions() && received.writer.is_none()
+}
+
+/// Removes the items that concern only one request, and not its approval.
+pub(crate) fn for_approval(positions: &str) -> String {
+    let items = positions.split(',').map(str::trim);
+    items.filter(|item| *item != CHECKED && !item.contains(";body=")).collect::<Vec<_>>().join(",")
+}
+
+pub(crate) fn too_many_reads() -> Error {
+    let detail = "the function of `retry_on_conflict` has made more direct reads than its write can have checked, which is \
+                  64 or as many as fit in its headers; read those resources with a list";
+    Error::Invalid(detail.to_owned())
+}
+
 fn has_own_condition(headers: &HeaderMap) -> bool {
     OWN_CONDITIONS.iter().any(|name| headers.contains_key(*name))
 }
@@ -115,7 +140,7 @@ pub(crate) struct RunReads(Arc<Mutex<RememberedReads>>);
 
 impl RunReads {
     pub(crate) fn new_task(&self) -> TaskReads {
-        TaskReads { run: self.clone(), task: Arc::default() }
+        TaskReads { run: self.clone(), task: Arc::default(), invocation: None }
     }
 }
 
@@ -124,7 +149,19 @@ impl RunReads {
 pub(crate) struct TaskReads {
     run: RunReads,
     task: Arc<Mutex<Task>>,
+    /// The invocation of `retry_on_conflict` that the task has started, and whose requests use this handle.
+    invocation: Option<Arc<InvocationState>>,
 }
+
+#[derive(Debug)]
+struct InvocationState {
+    reads: Mutex<InvocationReads>,
+    call_header: String,
+}
+
+/// The moment at which a request was sent, among the reads of its invocation.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SentAfter(usize);
 
 #[derive(Debug, Default)]
 struct Task {
@@ -162,8 +199,43 @@ impl TaskReads {
         change(&mut lock(&self.run.0), &mut lock(&self.task))
     }
 
-    pub(crate) fn note_read(&self, location: &Location, headers: &HeaderMap) {
+    /// Returns the handle of a new invocation. `drafts` is `None` if its step has declared that it uses none.
+    pub(crate) fn for_invocation(&self, drafts: Option<Drafts>) -> Self {
+        let declaration = if drafts.is_some() { "" } else { "; drafts=unused" };
+        let reads = InvocationReads::new(drafts.unwrap_or_default());
+        let call_header = format!("{}{declaration}", reads.writer);
+        Self {
+            invocation: Some(Arc::new(InvocationState { reads: Mutex::new(reads), call_header })),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn is_same_task(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.task, &other.task)
+    }
+
+    /// Returns the value of `Ringfence-Call`, in an invocation.
+    pub(crate) fn call_header(&self) -> Option<&str> {
+        self.invocation.as_ref().map(|it| it.call_header.as_str())
+    }
+
+    pub(crate) fn begin_read(&self) -> SentAfter {
+        SentAfter(self.invocation.as_ref().map_or(0, |it| lock(&it.reads).count()))
+    }
+
+    pub(crate) fn note_read(
+        &self,
+        location: &Location,
+        headers: &HeaderMap,
+        SentAfter(sent_after): SentAfter,
+    ) {
         let header = PositionHeader::parse(&positions_in(headers));
+        // The calling task has not seen this read, so it renews none of that task's copies.
+        if let Some(invocation) = &self.invocation {
+            lock(&self.run.0).note_read(location, &header);
+            return lock(&invocation.reads).note_read(header, sent_after);
+        }
+
         self.with(|run, Task { reader, step }| {
             run.note_read(location, &header);
             if header.has_positions()
@@ -210,15 +282,21 @@ impl TaskReads {
         headers: &HeaderMap,
         digest: impl FnOnce() -> String,
     ) -> WriteReads {
-        let digest = if method == Method::PUT { digest() } else { String::new() };
+        let digest = if matches!(*method, Method::PUT | Method::PATCH) { digest() } else { String::new() };
+        let sent_after = self.begin_read();
         let positions = self.with(|run, Task { reader, .. }| {
             if has_own_condition(headers) {
                 reader.actions.note_write(&location.url());
                 return Positions::Own(positions_in(headers));
             }
+            if let Some(invocation) = &self.invocation {
+                reader.actions.note_write(&location.url());
+                let (sent, is_final) = run.header_of(&lock(&invocation.reads), &location.origin);
+                return Positions::OfInvocation(Box::new(sent), is_final);
+            }
             Positions::Remembered(Box::new(run.begin(method.as_str(), &location, &digest, reader)))
         });
-        WriteReads { task: self.clone(), location, is_put: method == Method::PUT, positions }
+        WriteReads { task: self.clone(), location, is_put: method == Method::PUT, positions, sent_after }
     }
 
     pub(crate) fn begin_step(&self, redone: Option<Redone>) -> StepReads {
@@ -294,6 +372,7 @@ enum Positions {
     /// The write has a condition of its own, and these positions, if any.
     Own(String),
     Remembered(Box<PendingWrite>),
+    OfInvocation(Box<PositionHeader>, Option<Final>),
 }
 
 /// Gives one write its positions, and takes note of its responses.
@@ -303,42 +382,76 @@ pub(crate) struct WriteReads {
     location: Location,
     is_put: bool,
     positions: Positions,
+    sent_after: SentAfter,
 }
 
 impl WriteReads {
-    fn header(&self) -> String {
-        match &self.positions {
+    /// Fails if the header cannot have every read that the guard must check.
+    pub(crate) fn set_header(&self, headers: &mut HeaderMap) -> Result<(), Error> {
+        let text = match &self.positions {
             Positions::Own(text) => shorten_joined(text),
             Positions::Remembered(write) => write.sent.to_string(),
+            Positions::OfInvocation(sent, _) if sent.drops_checked_read() => return Err(too_many_reads()),
+            Positions::OfInvocation(sent, _) => sent.to_string(),
+        };
+        if let Some(value) = HeaderValue::try_from(text).ok().filter(|value| !value.is_empty()) {
+            headers.insert(READ_POSITION_HEADER, value);
+        }
+        try_fit_headers(headers)
+    }
+
+    pub(crate) const fn is_in_invocation(&self) -> bool {
+        self.task.invocation.is_some()
+    }
+
+    /// Returns why another invocation cannot resolve a conflict of this write, if it cannot.
+    pub(crate) const fn is_final(&self) -> Option<Final> {
+        match &self.positions {
+            Positions::OfInvocation(_, is_final) => *is_final,
+            Positions::Own(_) if self.sent_after.0 > 0 => None,
+            Positions::Own(_) | Positions::Remembered(_) => Some(Final::Unread),
         }
     }
 
-    pub(crate) fn set_header(&self, headers: &mut HeaderMap) {
-        if let Some(value) = HeaderValue::try_from(self.header()).ok().filter(|value| !value.is_empty()) {
-            headers.insert(READ_POSITION_HEADER, value);
+    /// Takes note of the response to the first copy of a step's write, which the step did not get at the time.
+    pub(crate) fn adopt(&self, headers: &HeaderMap) {
+        let mut received = PositionHeader::parse(&positions_in(headers));
+        received.writer.take_if(|_| !self.is_by_task());
+        self.task.with(|run, task| run.adopt(&self.location.origin, &mut task.reader, &received));
+    }
+
+    /// Returns whether the task can continue under the write's ID. An invocation is a writer of its own, unless it has
+    /// had no position: the task then has no older copy, and its edit of a new row must pass.
+    fn is_by_task(&self) -> bool {
+        match &self.positions {
+            Positions::Remembered(write) => write.is_by_task(),
+            Positions::Own(_) => !self.is_in_invocation(),
+            Positions::OfInvocation(sent, _) => !sent.has_positions(),
         }
-        crate::fit_headers(headers);
     }
 
     /// Returns whether the write has got further positions, and must be resent. Only a rejection needs its `body`.
     pub(crate) fn receive(&mut self, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> bool {
-        let received = PositionHeader::parse(&positions_in(headers));
-        // Only a guarded write has a writer, so this was a read by POST.
-        if received.has_positions() && received.writer.is_none() {
-            self.task.note_read(&self.location, headers);
+        if is_read_response(headers) {
+            self.task.note_read(&self.location, headers, self.sent_after);
             return false;
         }
 
         if status.is_success() || (status.is_redirection() && headers.contains_key("ringfence-outcome")) {
+            let (received, origin) = (PositionHeader::parse(&positions_in(headers)), &self.location.origin);
             let is_replay = headers.get(REPLAYED_HEADER).is_some_and(|value| value == "true");
             self.task.with(|run, Task { reader, .. }| match &self.positions {
                 Positions::Remembered(write) => run.note_success(reader, write, &received, is_replay),
                 Positions::Own(text) => {
                     let sent = PositionHeader::parse(text);
-                    run.note_written(&self.location.origin, reader, &sent, &received, is_replay);
+                    run.note_written(origin, reader, &sent, &received, is_replay || !self.is_by_task());
+                }
+                Positions::OfInvocation(sent, _) => {
+                    run.note_written(origin, reader, sent, &received, !self.is_by_task())
                 }
             });
-            self.note_changes(headers, self.is_put && !is_replay);
+            // The PUT of an invocation gives its task no new copy.
+            self.note_changes(headers, self.is_put && !is_replay && !self.is_in_invocation());
             return false;
         }
 
@@ -365,7 +478,7 @@ impl WriteReads {
     pub(crate) fn explain(&self, response: &mut Response<Bytes>) {
         let Positions::Remembered(write) = &self.positions else { return };
         if response.status() != StatusCode::PRECONDITION_FAILED
-            || !write.is_older_than_reread(&Rejection::parse(response.body()))
+            || !write.lacks_direct_read(&Rejection::parse(response.body()))
         {
             return;
         }
@@ -373,10 +486,11 @@ impl WriteReads {
             return;
         };
 
-        let detail = problem.get("detail").and_then(|it| it.as_str()).into_iter().chain([OLD_BODY]);
+        let detail = problem.get("detail").and_then(|it| it.as_str()).into_iter().chain([NO_DIRECT_READ]);
         let detail = detail.collect::<Vec<_>>().join("; ");
         problem.insert("detail".to_owned(), detail.into());
         *response.body_mut() = serde_json::Value::Object(problem).to_string().into();
         response.headers_mut().remove(CONTENT_LENGTH);
+        response.extensions_mut().insert(Diagnosis { kind: ErrorKind::Stale, advice: None });
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! The client cannot tell from which read a program has built a write, so it assumes the run's oldest. A later read may
 //! be another task's, or a check whose content the program ignores. It therefore counts only after a 412, and only for
-//! the retry of the rejected write. A PUT with the rejected body is not built on that read at all.
+//! the retry of the rejected write. A PUT or PATCH with the rejected body may not be built on that read at all, so the
+//! guard also gets the position behind that body, and compares the columns.
 use super::{
     Location, Rejection, Saved,
     actions::{Actions, at_and_above},
     header::{
         DirectRead, FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, keep_oldest, may_be_of_one_database,
     },
+    invocation::{Final, InvocationReads},
     ordered::Ordered,
 };
 use ringfence_protocol::{ErrorCode, ReadPositions};
@@ -28,6 +30,8 @@ type Named = Ordered<Option<DirectRead>>;
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     writer: Option<String>,
+    /// Whether rows can have been changed under that ID, so that another must not replace it.
+    has_written: bool,
     pub(super) actions: Actions,
     /// Its latest direct read of each resource.
     latest: Ordered<DirectRead>,
@@ -115,20 +119,26 @@ pub(super) struct PendingWrite {
     target: String,
     /// The positions at the start of the write. A later read cannot have influenced its body.
     pub(super) sent: PositionHeader,
-    /// For a PUT, its URL and the digest of its content.
+    /// For a PUT or PATCH, its URL and the digest of its content.
     body: Option<String>,
     /// The latest reads from which that body can have been built.
     seen: Ordered<DirectRead>,
-    /// The resources whose renewal does not count, because the body is older.
-    unseen: Vec<String>,
+    /// The resources that the previous 412 of this method and URL has named, and that no direct read has renewed.
+    unrenewed: Vec<String>,
     /// The resources that the task has changed since the read behind that body.
     outdated: Vec<String>,
     is_new_writer: bool,
 }
 
 impl PendingWrite {
-    pub(super) fn is_older_than_reread(&self, rejection: &Rejection) -> bool {
-        rejection.resources.iter().any(|name| self.unseen.contains(name))
+    /// Returns whether a rejection recurs because the task has made no direct read since the last one.
+    pub(super) fn lacks_direct_read(&self, rejection: &Rejection) -> bool {
+        rejection.resources.iter().any(|name| self.unrenewed.contains(name))
+    }
+
+    /// Returns whether the write has the ID of its task.
+    pub(super) const fn is_by_task(&self) -> bool {
+        !self.is_new_writer
     }
 
     /// Adds the direct reads that a route can require. With the oldest position, they excuse nothing.
@@ -161,7 +171,7 @@ pub(super) struct RememberedReads {
     services: BTreeMap<String, Service>,
     /// The resource that a direct read of each URL has shown.
     resources: Ordered<String>,
-    /// The PUTs that have got 412, each with the reads from before its first send, and its header.
+    /// The PUTs and PATCHes that have got 412, each with the reads from before its first send, and its header.
     stale_bodies: Ordered<(Ordered<DirectRead>, PositionHeader)>,
     restored_writers: BTreeSet<String>,
     has_unknown_reads: bool,
@@ -179,6 +189,17 @@ impl RememberedReads {
 
     pub(super) fn knows(&self, origin: &str) -> bool {
         self.services.contains_key(origin)
+    }
+
+    /// Returns the header of an invocation's write.
+    pub(super) fn header_of(
+        &self,
+        invocation: &InvocationReads,
+        origin: &str,
+    ) -> (PositionHeader, Option<Final>) {
+        let of_run =
+            self.services.get(origin).map(|service| self.header(service, &Ordered::default()).general);
+        invocation.header(&of_run.unwrap_or_default(), self.has_unknown_reads)
     }
 
     pub(super) fn note_read(&mut self, location: &Location, read: &PositionHeader) {
@@ -212,15 +233,20 @@ impl RememberedReads {
         reader.actions.note_write(&write.url);
         let Some(service) = self.services.get(&location.origin) else { return write };
 
-        let mut renewed = reader.renewals(&write.target);
+        let renewed = reader.renewals(&write.target);
+        let awaited = reader.retries.get(&write.target).into_iter().flat_map(Ordered::entries);
+        write.unrenewed = awaited.filter(|(_, read)| read.is_none()).map(|(name, _)| name.clone()).collect();
         if is_put {
             write.outdated = reader.actions.outdated_resources(&write.url, self.resources.get(&write.url));
-            renewed = self.reads_behind_body(&mut write, digest, renewed, reader);
         }
-        write.sent = PositionHeader { outdated: write.outdated.clone(), ..self.header(service, &renewed) };
+        write.sent = self.header(service, &renewed);
         if self.has_unknown_reads {
             write.sent.general = vec![FOREIGN.to_owned()];
         }
+        if is_put || method == "PATCH" {
+            self.note_body(&mut write, digest, renewed, reader);
+        }
+        write.sent.outdated.clone_from(&write.outdated);
 
         // The route may require a direct read of its own resource.
         let own = at_and_above(&write.url).find_map(|url| self.resources.get(url)).cloned();
@@ -228,23 +254,23 @@ impl RememberedReads {
         write
     }
 
-    /// Returns the renewals of a PUT. A generic retry reads again, and then sends its old body.
-    fn reads_behind_body(
+    /// Adds the positions behind a body that has been rejected. A generic retry reads again, and then sends its old body.
+    fn note_body(
         &self,
         write: &mut PendingWrite,
         digest: &str,
         renewed: Ordered<DirectRead>,
         reader: &Reader,
-    ) -> Ordered<DirectRead> {
+    ) {
         let (own, body) = (self.resources.get(&write.url), format!("{} {digest}", write.url));
         let seen = self.stale_bodies.get(&body);
         write.body = Some(body);
         let Some((seen, rejected)) = seen else {
-            write.seen = renewed.clone();
+            write.seen = renewed;
             if let Some((name, read)) = own.and_then(|name| Some((name, reader.latest.get(name)?))) {
                 write.seen.set(name, read.clone());
             }
-            return renewed;
+            return;
         };
 
         // Another ID could excuse the very change for which the body was rejected.
@@ -256,19 +282,20 @@ impl RememberedReads {
         }
         write.seen = seen.clone();
 
-        let mut counted = Ordered::default();
         for (name, renewal) in renewed.entries() {
             // The body does not depend on another row that the handler changes.
             if own.is_some_and(|own| !format!("{name}/").starts_with(&format!("{own}/"))) {
-                counted.set(name, renewal.clone());
                 continue;
             }
-            write.unseen.push(name.clone());
-            if let Some(read) = seen.get(name) {
-                counted.set(name, read.clone());
+            let position = match seen.get(name) {
+                Some(read) if read.version.is_some() && read.version == renewal.version => None,
+                Some(read) => Some(&read.position),
+                None => write.sent.general.iter().find(|it| may_be_of_one_database(it, &renewal.position)),
+            };
+            if let Some(position) = position {
+                write.sent.bodies.set(name, position.clone());
             }
         }
-        counted
     }
 
     fn header(&self, service: &Service, reads: &Ordered<DirectRead>) -> PositionHeader {
@@ -285,7 +312,7 @@ impl RememberedReads {
         write: &mut PendingWrite,
         rejection: &Rejection,
     ) -> bool {
-        let Rejection { error, resources } = rejection;
+        let Rejection { error, resources, .. } = rejection;
         if error == ErrorCode::StaleVersion.as_str() {
             reader.await_retry(&write.target, resources);
             if let Some(body) = &write.body {
@@ -344,6 +371,25 @@ impl RememberedReads {
         if !is_anothers && reader.writer.is_none() {
             reader.writer.clone_from(&received.writer);
         }
+        reader.has_written |= !is_anothers;
+    }
+
+    /// Continues from the first copy of a step's own write, as if its response had not been lost.
+    ///
+    /// With its position, another writer's edit since then conflicts. With its ID, the write itself does not.
+    pub(super) fn adopt(&mut self, origin: &str, reader: &mut Reader, received: &PositionHeader) {
+        if received.general.is_empty() {
+            return;
+        }
+        self.add(origin, received.general.iter().map(String::as_str));
+
+        // Two tasks with one ID would not conflict with each other.
+        if let Some(id) = &received.writer
+            && !reader.has_written
+            && self.restored_writers.insert(id.clone())
+        {
+            (reader.writer, reader.has_written) = (Some(id.clone()), true);
+        }
     }
 
     /// Returns the headers on which a step's result can be based. `renewed` has the step's renewals.
@@ -376,6 +422,7 @@ impl RememberedReads {
             // Two tasks with one ID would not conflict with each other.
             if reader.writer.is_none() {
                 reader.writer = header.writer.filter(|id| self.restored_writers.insert(id.clone()));
+                reader.has_written = reader.writer.is_some();
             }
         }
     }

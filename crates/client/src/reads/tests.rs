@@ -128,7 +128,6 @@ impl Scenario {
                 let rejection = Rejection::parse(send.to_string().as_bytes());
                 let must_resend = reads.note_rejection(reader, &mut write, &rejection);
                 assert_eq!(must_resend, index + 1 < sends.len(), "{name}");
-                assert_eq!(write.is_older_than_reread(&rejection), send["is_old_body"] == true, "{name}");
 
                 if send.get("error").is_none() {
                     let received = PositionHeader::parse(&expanded(&send["received"]));
@@ -155,6 +154,62 @@ fn a_write_has_the_positions_of_its_run() {
         for (number, event) in case["events"].as_array().unwrap().iter().enumerate() {
             scenario.apply(number, event, &case["name"]);
         }
+    }
+}
+
+/// Returns the positions and the finality of a write to `shop` after an invocation's reads.
+fn write_after(case: &Value, reads: &[Value]) -> (Result<String, Error>, Option<Final>) {
+    let at = |read: &Value| Location {
+        origin: read["origin"].as_str().unwrap_or("shop").to_owned(),
+        path: String::new(),
+    };
+    let note = |task: &TaskReads, read: &Value, sent_after| {
+        let mut headers = HeaderMap::new();
+        headers.insert(READ_POSITION_HEADER, expanded(&read["read"]).parse().unwrap());
+        task.note_read(&at(read), &headers, sent_after);
+    };
+
+    let (task, mut drafts) = (RunReads::default().new_task(), Drafts::default());
+    for read in case["run"].as_array().into_iter().flatten() {
+        note(&task, read, task.begin_read());
+    }
+    for draft in case["drafts"].as_array().into_iter().flatten().map(saved) {
+        task.restore(draft.as_ref());
+        drafts.add(draft.as_ref());
+    }
+
+    let invocation = task.for_invocation(Some(drafts));
+    for (index, read) in reads.iter().enumerate() {
+        note(&invocation, read, SentAfter(index - usize::from(read["overlaps"] == true)));
+    }
+    let mut headers = HeaderMap::new();
+    let write = invocation.begin_write(&Method::PUT, at(&Value::Null), &headers, String::new);
+    (write.set_header(&mut headers).map(|()| positions_in(&headers)), write.is_final())
+}
+
+#[test]
+fn a_write_has_the_positions_of_its_invocation() {
+    for case in cases_with("invocation") {
+        let (header, is_final) = write_after(&case, case["invocation"].as_array().unwrap());
+        assert_eq!(named(&mut Vec::new(), &header.unwrap()), expanded(&case["header"]), "{}", case["name"]);
+
+        let reason = is_final.map(|reason| format!("{reason:?}").to_lowercase());
+        assert_eq!(reason.as_deref(), case["final"].as_str(), "{}", case["name"]);
+    }
+}
+
+#[test]
+fn an_invocation_sends_all_of_its_direct_reads_or_fails() {
+    for case in cases_with("invocation_rows") {
+        let (rows, width, position) =
+            (number(&case["invocation_rows"]), number(&case["key_chars"]), expanded(&case["position"]));
+        let reads: Vec<_> = (0..rows)
+            .map(|row| serde_json::json!({"read": format!("doc/{row:0width$}={position}")}))
+            .collect();
+
+        let sent =
+            write_after(&case, &reads).0.map(|text| PositionHeader::parse(&text).direct.entries().len());
+        assert_eq!(sent.ok(), (case["is_sent"] == true).then_some(rows), "{}", case["name"]);
     }
 }
 

@@ -1,5 +1,5 @@
 //! The HTTP client for guarded services, against a scripted service on a real socket.
-use crate::support::FakeClock;
+use crate::support::{Cluster, FakeClock, Memory, ms};
 use bytes::Bytes;
 use http::{Extensions, HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -21,8 +21,8 @@ use std::{
 };
 use tokio::{net::TcpListener, task::JoinSet};
 
-const POSITION: &str = "ringfence-read-position";
-const KEY: &str = "idempotency-key";
+pub(crate) const POSITION: &str = "ringfence-read-position";
+pub(crate) const KEY: &str = "idempotency-key";
 
 /// A cluster that grants every lease.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Transport for Granting {
     }
 }
 
-async fn lease_and_http() -> (RunLease, Http) {
+pub(crate) async fn lease_and_http() -> (RunLease, Http) {
     let builder = Client::builder().node("http://node-0").token("secret").clock(Arc::new(FakeClock::new()));
     let client = builder.transport(Arc::new(Granting)).build().unwrap();
     let lease = client.start_run("work").await.unwrap().lease("doc/1").await.unwrap();
@@ -53,14 +53,14 @@ async fn lease_and_http() -> (RunLease, Http) {
 }
 
 /// A service that gives these responses in order. For `None`, it closes the connection.
-struct Service {
-    url: String,
+pub(crate) struct Service {
+    pub(crate) url: String,
     received: Arc<Mutex<Vec<(HeaderMap, Bytes)>>>,
     _tasks: JoinSet<()>,
 }
 
 impl Service {
-    async fn start(script: Vec<Option<Response<Full<Bytes>>>>) -> Self {
+    pub(crate) async fn start(script: Vec<Option<Response<Full<Bytes>>>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/doc/1", listener.local_addr().unwrap());
         let (received, mut tasks) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
@@ -87,7 +87,7 @@ impl Service {
     }
 
     /// Returns a header of each request, or an empty string.
-    fn headers(&self, name: &str) -> Vec<String> {
+    pub(crate) fn headers(&self, name: &str) -> Vec<String> {
         let received = self.received.lock().unwrap();
         received
             .iter()
@@ -96,11 +96,11 @@ impl Service {
     }
 }
 
-fn response(status: u16, header: (&str, &str), body: String) -> Response<Full<Bytes>> {
+pub(crate) fn response(status: u16, header: (&str, &str), body: String) -> Response<Full<Bytes>> {
     Response::builder().status(status).header(header.0, header.1).body(body.into()).unwrap()
 }
 
-fn saved() -> Response<Full<Bytes>> {
+pub(crate) fn saved() -> Response<Full<Bytes>> {
     response(200, ("ringfence-outcome", "executed"), String::new())
 }
 
@@ -109,11 +109,11 @@ fn rejected(status: u16, error: &str) -> Response<Full<Bytes>> {
     response(status, ("content-type", "application/problem+json"), problem.to_string())
 }
 
-fn position(number: u8) -> String {
+pub(crate) fn position(number: u8) -> String {
     format!("{}.{number:013}", "a".repeat(20))
 }
 
-fn direct_read(number: u8) -> Response<Full<Bytes>> {
+pub(crate) fn direct_read(number: u8) -> Response<Full<Bytes>> {
     response(200, (POSITION, &format!("doc/1={}", position(number))), String::new())
 }
 
@@ -230,18 +230,18 @@ async fn a_streamed_body_is_resent_with_the_direct_read_that_its_route_requires(
 }
 
 #[tokio::test]
-async fn the_conflict_of_an_old_body_names_its_remedy() {
-    let script =
-        [direct_read(1), rejected(412, "stale_version"), direct_read(2), rejected(412, "stale_version")];
+async fn a_conflict_that_recurs_without_a_direct_read_names_its_remedy() {
+    let list = || response(200, (POSITION, &position(2)), String::new());
+    let stale = || rejected(412, "stale_version");
+    let script = [list(), stale(), list(), stale(), direct_read(3), stale()];
     let service = Service::start(script.map(Some).into()).await;
     let (_lease, mut http) = lease_and_http().await;
 
-    for is_retry in [false, true] {
+    for lacks_direct_read in [false, true, false] {
         http.get(&service.url).send().await.unwrap();
-        let response = http.put(&service.url).body("old").send().await.unwrap();
-        assert_eq!(response.text().await.unwrap().contains("If-Match"), is_retry);
+        let response = http.post(&service.url).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap().contains("retry_on_conflict"), lacks_direct_read);
     }
-    assert!(!service.headers(POSITION)[3].contains(&position(2)));
 }
 
 #[tokio::test]
@@ -322,4 +322,39 @@ async fn a_rejected_write_overtakes_no_lost_one_and_a_successful_update_replaces
     }
     let keys = service.headers(KEY);
     assert!(keys[2] == keys[0] && keys[4] != keys[0], "{keys:?}");
+}
+
+/// A cluster whose renewals bring new grants.
+#[derive(Debug)]
+struct Renewing(Memory);
+
+impl Transport for Renewing {
+    fn send(&self, request: Request<Bytes>) -> Exchange {
+        if request.uri().path().starts_with("/v1/runs") {
+            Granting.send(request)
+        } else {
+            self.0.send(request)
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_waits_for_the_time_that_a_guard_names_before_it_spends_a_renewal() {
+    for (delays_ms, status, waited_ms) in [([0; 4], 503, 0), ([34_000, 24_000, 14_000, 4_000], 200, 34_000)] {
+        let busy = delays_ms.map(|delay_ms| {
+            let problem = json!({"error": "busy", "field": "grant", "retry_after_ms": delay_ms});
+            response(503, ("content-type", "application/problem+json"), problem.to_string())
+        });
+        let service = Service::start(busy.into_iter().chain([saved()]).map(Some).collect()).await;
+        let builder =
+            Client::builder().node("http://node-0").token("secret").clock(Arc::new(FakeClock::new()));
+        let client = builder.transport(Arc::new(Renewing(Memory::new(Cluster::new())))).build().unwrap();
+        let lease = client.start_run("work").await.unwrap().lease("doc/1").await.unwrap();
+        let mut http = lease.http(reqwest::Client::builder().no_proxy()).unwrap();
+
+        let started = tokio::time::Instant::now();
+        assert_eq!(http.put(&service.url).send().await.unwrap().status(), status);
+        assert!(started.elapsed() >= ms(waited_ms));
+        assert!(service.headers("ringfence-grant").array_windows().all(|[one, next]| one != next));
+    }
 }

@@ -29,6 +29,9 @@ mod ownership;
 #[cfg(test)]
 mod progress;
 #[cfg(test)]
+#[cfg(feature = "reqwest")]
+mod retrying;
+#[cfg(test)]
 mod sockets;
 #[cfg(test)]
 mod support;

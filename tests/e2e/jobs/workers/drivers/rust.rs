@@ -1,5 +1,6 @@
 //! Runs the commands of the job scenarios with the Rust client. The README describes them.
 mod rust_agent;
+mod rust_http;
 mod rust_worker;
 
 use bytes::Bytes;
@@ -57,11 +58,16 @@ impl From<JobError> for Failure {
             JobError::ApprovalDenied(_) => ("ApprovalDenied", None, None),
             JobError::Send(_) => ("Unavailable", None, None),
             JobError::AlreadyWritten(first) => {
-                ("AlreadyWritten", None, first.as_deref().map(describe_response))
+                ("AlreadyWritten", None, first.response.as_ref().map(describe_response))
             }
-            JobError::Unconfirmed(_) | JobError::Status(_) | _ => ("WriteRejected", None, None),
+            JobError::Status(response) => ("WriteRejected", None, Some(describe_response(response))),
+            JobError::Unconfirmed(_) | _ => ("WriteRejected", None, None),
         };
-        Self(json!({"error": class, "code": code, "message": error.to_string(), "response": response}))
+        let created = if let JobError::AlreadyWritten(first) = &error { &first.created[..] } else { &[] };
+        let message = error.to_string();
+        Self(
+            json!({"error": class, "code": code, "message": message, "response": response, "created": created}),
+        )
     }
 }
 
@@ -71,6 +77,15 @@ fn text(value: &Value) -> &str {
 
 fn reply(line: &Value) {
     writeln!(io::stdout(), "{line}").expect("the scenario reads each reply");
+}
+
+fn next_command() -> Option<Value> {
+    let line = block_in_place(|| io::stdin().lines().next())?.ok()?;
+    Some(serde_json::from_str(&line).expect("a command"))
+}
+
+fn outcome(result: Result<Value, Failure>) -> Value {
+    result.map_or_else(|failure| failure.0, |value| json!({"ok": value}))
 }
 
 fn describe_response(response: &Response<Bytes>) -> Value {
@@ -98,29 +113,38 @@ async fn exchange(request: Request<Bytes>) -> Result<Response<Bytes>, SendError>
     Ok(Response::from_parts(head, body.to_bytes()))
 }
 
-async fn send(job: &StrictJob, write: Option<&mut JobWrite<'_>>, command: &Value) -> Result<Value, Failure> {
+fn request_of(command: &Value) -> Request<Bytes> {
     let request = Request::builder().method(text(&command["method"])).uri(text(&command["url"]));
     let request = request.body(text(&command["body"]).to_owned().into()).expect("a request");
-    let (request, is_gateway) = (with_headers(request, &command["headers"]), command["via"] == "gateway");
+    with_headers(request, &command["headers"])
+}
 
-    let result = match write {
-        _ if request.method().is_safe() => {
-            let token = job.lease().run().token.as_ref().filter(|_| is_gateway);
-            let headers = token.map(|token| json!({"authorization": format!("Bearer {token}")}));
-            exchange(with_headers(request, &headers.unwrap_or_default())).await.map_err(JobError::from)
-        }
-        Some(write) if is_gateway => write.to_gateway(request).await,
-        Some(write) => {
-            let wait = Duration::from_millis(command["wait_ms"].as_u64().unwrap_or(0));
-            write.request_approval(command["request_approval"] != false);
-            write.wait_for_approval(wait).to_guard(request).await
-        }
+async fn send(job: &StrictJob, step: Option<&mut JobWrite<'_>>, command: &Value) -> Result<Value, Failure> {
+    let request = request_of(command);
+    if request.method().is_safe() {
+        let token = job.lease().run().token.as_ref().filter(|_| command["via"] == "gateway");
+        let headers = token.map(|token| json!({"authorization": format!("Bearer {token}")}));
+        let result = exchange(with_headers(request, &headers.unwrap_or_default())).await;
+        return describe_result(result.map_err(JobError::from));
+    }
+    match step {
+        Some(step) => write(step, command).await,
         None => {
-            let mut write = job.resume().await?.write(command["name"].as_str().unwrap_or("write"))?;
-            return Box::pin(send(job, Some(&mut write), command)).await;
+            write(&mut job.resume().await?.write(command["name"].as_str().unwrap_or("write"))?, command).await
         }
-    };
+    }
+}
 
+async fn write(write: &mut JobWrite<'_>, command: &Value) -> Result<Value, Failure> {
+    if command["via"] == "gateway" {
+        return describe_result(write.to_gateway(request_of(command)).await);
+    }
+    let wait = Duration::from_millis(command["wait_ms"].as_u64().unwrap_or(0));
+    write.request_approval(command["request_approval"] != false);
+    describe_result(write.wait_for_approval(wait).to_guard(request_of(command)).await)
+}
+
+fn describe_result(result: Result<Response<Bytes>, JobError>) -> Result<Value, Failure> {
     match result {
         Ok(response) => Ok(describe_response(&response)),
         Err(JobError::Status(response)) => Ok(describe_response(&response)),
@@ -139,17 +163,19 @@ struct Driver {
 impl Driver {
     /// Executes commands until one ends the function that is running.
     async fn serve(&self, mut write: Option<&mut JobWrite<'_>>) -> Result<Value, Failure> {
-        while let Some(Ok(line)) = block_in_place(|| io::stdin().lines().next()) {
-            let command: Value = serde_json::from_str(&line).expect("a command");
+        while let Some(command) = next_command() {
             let result = match text(&command["do"]) {
                 "return" => return Ok(command["value"].clone()),
                 "raise" => break,
                 "cancel" => Box::pin(self.cancel(&command)).await,
+                "take" if command["remembers_reads"] == true => {
+                    Box::pin(rust_http::attempt(self.client_for(&command), &command)).await
+                }
                 "take" => self.take(&command).await,
                 "finish" | "pause" | "release" => self.end(&command).await,
                 _ => Box::pin(self.execute(write.as_deref_mut(), &command)).await,
             };
-            reply(&result.map_or_else(|failure| failure.0, |value| json!({"ok": value})));
+            reply(&outcome(result));
         }
         Err(Failure::new("Crash", "the function has failed"))
     }

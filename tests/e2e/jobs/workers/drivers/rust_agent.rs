@@ -1,6 +1,6 @@
 //! An agent that has no header code, for `test_rust_reads.py` and `histories.py`. It finds its cluster in the
 //! environment, and reads one command from each line.
-use crate::{reply, text};
+use crate::{next_command, reply, text};
 use anyhow::Result;
 use ringfence_client::{
     Client, ErrorKind, Http, WriteSet,
@@ -10,13 +10,7 @@ use ringfence_client::{
     resources_to_read,
 };
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, io};
-use tokio::task::block_in_place;
-
-fn next_command() -> Option<Value> {
-    let line = block_in_place(|| io::stdin().lines().next())?.ok()?;
-    Some(serde_json::from_str(&line).expect("a command"))
-}
+use std::collections::BTreeMap;
 
 fn request(http: &mut Http, command: &Value) -> Result<RequestBuilder> {
     let method: Method = text(&command["method"]).parse()?;

@@ -1,0 +1,83 @@
+//! The write of a step while an invocation of `retry_on_conflict` has it.
+use super::{JobError, JobWrite, invalid};
+use crate::{
+    SendError,
+    reads::{TaskReads, WriteReads},
+    retry::{CALL_HEADER, Conflict, Invocation, MAX_RESENDS, Reply, wait_to_resend},
+};
+use bytes::Bytes;
+use http::{Request, Response};
+use ringfence_protocol::{api::FindingKind, idempotency::IdempotencyKey};
+
+impl JobWrite<'_> {
+    /// Makes the write, and tells the invocation if that has had no effect.
+    pub(super) async fn dispatch_in(
+        &mut self,
+        invocation: &Invocation,
+        mut request: Request<Bytes>,
+        target: Option<String>,
+    ) -> Result<Response<Bytes>, JobError> {
+        if let Some(call) = self.task.as_ref().and_then(TaskReads::call_header).filter(|_| target.is_none()) {
+            request.headers_mut().insert(CALL_HEADER, call.parse().map_err(invalid)?);
+        }
+        invocation.begin_write()?;
+        let result = self.dispatch(&request, target).await;
+
+        let is_final = self.positions.as_ref().and_then(WriteReads::is_final);
+        if let Err(JobError::Status(response)) = &result
+            && let Some(conflict) = Conflict::of(response, is_final)
+        {
+            invocation.release(Some(conflict));
+        } else if !(self.has_written || self.is_in_doubt) {
+            invocation.release(None);
+        }
+        result
+    }
+
+    /// Sends one request of the write, and again while its response is lost.
+    pub(super) async fn exchange_until_answered(
+        &mut self,
+        invocation: &Invocation,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Bytes>, JobError> {
+        // Headers that do not fit must fail before the write is announced.
+        self.authorized(request)?;
+
+        let mut resends = 0;
+        loop {
+            let result = self.exchange_once(request).await;
+            let last = match &result {
+                Err(JobError::Send(error)) if resends > 0 || matches!(error, SendError::NoAnswer(_)) => {
+                    error.to_string()
+                }
+                Err(JobError::Status(response)) if Reply::of(response).needs_resend(resends > 0) => {
+                    format!("the status {}", response.status())
+                }
+                Ok(_) | Err(_) => return result,
+            };
+
+            resends += 1;
+            if resends > MAX_RESENDS {
+                // The last copy's rejection says nothing about the first.
+                (self.finding, self.last_evidence) = (None, None);
+                let error = invocation.note_unknown(IdempotencyKey::from_text(&self.entry.key).ok(), &last);
+                return Err(SendError::NoAnswer(error.to_string()).into());
+            }
+            wait_to_resend(self.job.lease(), resends).await?;
+            tracing::debug!(resends, last, "the write's response was lost, so it is resent");
+        }
+    }
+
+    /// Prepares for the next invocation, which can decide on another write or on none.
+    ///
+    /// If a copy of the rejected write can still arrive, the cluster keeps its key, and does not finish the step without it.
+    #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "the call needs the HTTP client"))]
+    pub(super) fn forget_conflict(&mut self) {
+        // The request for approval has the old positions, so the next write needs another key.
+        let is_approval_stale = self.stale.take().is_some() && self.entry.approval_operation.is_some();
+        if let Some(finding) = self.finding.as_mut().filter(|_| is_approval_stale && !self.is_in_doubt) {
+            finding.kind = FindingKind::Spent;
+        }
+        self.is_unconfirmed = false;
+    }
+}
