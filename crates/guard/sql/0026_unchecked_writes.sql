@@ -1445,6 +1445,10 @@ DECLARE
     stored_name text;
     shared ringfence.written_resource[] := '{}';
 BEGIN
+    IF ringfence.checks_positions(attempt) AND (ringfence.is_open(attempt) IS NOT TRUE OR ringfence.has_changed_subject()) THEN
+        reads := array_remove(reads, attempt->>'resource');
+    END IF;
+
     FOR name IN
         SELECT scope FROM (
             SELECT s FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text) WHERE m = 's'
