@@ -1,0 +1,1 @@
+"""Seeded histories in which correct clients must finish, and nothing may be lost or repeated."""

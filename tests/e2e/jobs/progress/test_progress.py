@@ -1,0 +1,75 @@
+"""Once the faults and the other writers stop, every correct client finishes within two more tries.
+
+`RINGFENCE_HISTORY_SEEDS=100-120` replaces the seeds of the long test, and `-rP` shows each test's counts.
+"""
+
+import os
+from collections.abc import Iterator, Sequence
+from itertools import product
+
+import pytest
+
+from harness import Binaries
+
+from .storm import MIGRATIONS, RESTARTS
+from .subjects import Subject
+from .testbed import Testbed
+
+SUBJECTS = [
+    *(
+        Subject(*each)
+        for each in product(["python", "typescript", "rust"], ["loop", "call"], ["lease", "job"])
+    ),
+    *(
+        Subject(*each, "gateway")
+        for each in product(["python", "typescript"], ["loop", "call"], ["lease", "job"])
+    ),
+    *(
+        Subject(sdk, "agent", "job", via)
+        for sdk, via in product(["python", "typescript"], ["guard", "gateway"])
+    ),
+]
+# Each SDK with and without the call, under a lease and in a job. Also an agent, and the gateway.
+IN_CI = (
+    "python-loop-job-guard",
+    "python-call-lease-guard",
+    "typescript-loop-lease-guard",
+    "typescript-call-job-guard",
+    "rust-loop-job-guard",
+    "rust-call-lease-guard",
+    "python-agent-job-guard",
+    "typescript-loop-lease-gateway",
+    "python-call-job-gateway",
+)
+FIRST_SEED, END_SEED = map(int, os.environ.get("RINGFENCE_HISTORY_SEEDS", "2-8").split("-"))
+subjects = pytest.mark.parametrize("subject", SUBJECTS, ids=str)
+
+
+@pytest.fixture(scope="module")
+def testbed(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Iterator[Testbed]:
+    with Testbed() as testbed:
+        yield testbed.start(tmp_path_factory.mktemp("progress"), binaries)
+
+
+def check(testbed: Testbed, subject: Subject, seeds: Sequence[int], more_events: Sequence[str] = ()) -> None:
+    counts = subject.measure(testbed, seeds, more_events)
+    print(f"{subject}: {counts['rejections'] / counts['writes']:.2f} rejections per write, {dict(counts)}")
+    assert counts["rejections"], "no write has met a conflict"
+
+
+@pytest.mark.matrix_except(*IN_CI)
+@subjects
+def test_a_client_finishes(testbed: Testbed, subject: Subject) -> None:
+    check(testbed, subject, [0])
+
+
+@pytest.mark.matrix_except("python-loop-lease-guard")
+@subjects
+def test_a_client_finishes_after_restarts(testbed: Testbed, subject: Subject) -> None:
+    check(testbed, subject, [1], [*MIGRATIONS, *RESTARTS])
+
+
+@pytest.mark.long
+@subjects
+def test_a_client_finishes_in_many_histories(testbed: Testbed, subject: Subject) -> None:
+    check(testbed, subject, range(FIRST_SEED, END_SEED))
