@@ -2,7 +2,9 @@
 use crate::{
     Attempt, Version, WriteResponse, effects::receipt::Written, idempotency::response::VERSION_HEADER,
 };
-use ringfence_protocol::{CHANGED_HEADER, ErrorCode, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
+use ringfence_protocol::{
+    CHANGED_HEADER, CREATED_HEADER, ErrorCode, Problem, READ_POSITION_HEADER, RESOURCE_HEADER,
+};
 
 /// The part of a write that the store has taken over.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,6 +55,8 @@ pub struct CheckedRows {
     pub(crate) written: Option<Written>,
     /// The response's `Ringfence-Changed`.
     pub(crate) changed: Option<String>,
+    /// The response's `Ringfence-Created`.
+    pub(crate) created_resources: Option<String>,
 }
 
 /// Removes the headers that the check of a write's rows determines, and adds those that are known before it.
@@ -61,7 +65,7 @@ pub(crate) fn prepare_for_check(
     attempt: &Attempt,
     position: Option<&str>,
 ) -> WriteResponse {
-    remove_headers(&mut response, &[CHANGED_HEADER]);
+    remove_headers(&mut response, &[CHANGED_HEADER, CREATED_HEADER]);
     if !attempt.is_protected {
         return response;
     }
@@ -80,6 +84,9 @@ impl CheckedRows {
     pub(crate) fn add_to(&self, mut response: WriteResponse) -> WriteResponse {
         if let Some(changed) = &self.changed {
             response = response.with_header(CHANGED_HEADER, changed);
+        }
+        if let Some(created) = &self.created_resources {
+            response = response.with_header(CREATED_HEADER, created);
         }
         if let Some(created) = &self.created {
             remove_headers(&mut response, &[RESOURCE_HEADER]);

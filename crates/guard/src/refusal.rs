@@ -1,10 +1,13 @@
 //! Rejection reasons and their client-facing messages.
-use crate::{precondition::MissingVersion, verify::approval::BOUND_FIELDS};
+use crate::{
+    idempotency::response::KEPT_HEADERS, precondition::MissingVersion, verify::approval::BOUND_FIELDS,
+};
 use ringfence_protocol::{
     Action, ErrorCode, Fence, LeaseId, Mode, OperationState, Problem, ResourceChanges, ResourceId, Scope,
     idempotency::{KeyError, KeyWarning},
     jws::JwsError,
 };
+use serde_json::json;
 use std::fmt;
 
 /// A rejection by the guard.
@@ -80,6 +83,8 @@ pub enum Reason {
     AnswerTooLarge {
         /// The operation's final state.
         state: OperationState,
+        /// The response's headers that name the write's changes and its read position.
+        headers: Vec<(String, String)>,
     },
     /// The operation completed, but its response is past retention.
     #[error(
@@ -163,7 +168,10 @@ pub enum Reason {
     OtherCluster(ringfence_protocol::id::ClusterId),
     /// The database has a new timeline or has restarted, and the grant may be older than that.
     #[error("the database has failed over or restarted; retry with the grant of the lease's next renewal")]
-    Failover,
+    Failover {
+        /// The time until a renewed grant can pass, in milliseconds.
+        retry_after_ms: Option<u64>,
+    },
     /// The tenant's policies have changed since the grant was signed.
     #[error(
         "the policies have changed since this grant was signed; renew the lease, and retry with the new grant"
@@ -208,6 +216,8 @@ pub enum Reason {
         resources: Vec<String>,
         /// The changes to those of them that are leased. `detail` tells the first few.
         changes: Vec<ResourceChanges>,
+        /// Whether the conflict is with a change from before the latest read, because the request's body is older.
+        is_same_body: bool,
     },
 }
 
@@ -374,7 +384,7 @@ impl Reason {
             Self::FingerprintConflict { .. } => ErrorCode::FingerprintConflict,
             Self::OperationInProgress { .. } => ErrorCode::OperationInProgress,
             Self::OutcomeUnknown | Self::OtherCluster(_) => ErrorCode::OutcomeUnknown,
-            Self::Failover | Self::OutdatedPolicy | Self::Frozen { .. } => ErrorCode::Busy,
+            Self::Failover { .. } | Self::OutdatedPolicy | Self::Frozen { .. } => ErrorCode::Busy,
             Self::ReadPositions { code, .. } => *code,
             Self::Superseded => ErrorCode::InvalidTransition,
             Self::AnswerTooLarge { .. } => ErrorCode::AnswerTooLarge,
@@ -441,24 +451,31 @@ impl From<Refusal> for Problem {
                 problem.expected_etag = expected;
                 problem.current_etag = current;
             }
-            Reason::ReadPositions { resources, changes, .. } => {
+            Reason::ReadPositions { resources, changes, is_same_body, .. } => {
+                problem.members = is_same_body.then(|| (&json!({"same_body": true})).into());
                 problem.changes = (!changes.is_empty()).then_some(changes);
                 if let Some(first) = resources.first() {
                     problem.resource = Some(first.clone());
                     problem.resources = Some(resources);
                 }
             }
-            Reason::FingerprintConflict { state }
-            | Reason::AnswerTooLarge { state }
-            | Reason::KeyRetired { state } => problem.state = Some(state),
+            Reason::FingerprintConflict { state } | Reason::KeyRetired { state } => {
+                problem.state = Some(state)
+            }
+            Reason::AnswerTooLarge { state, headers } => {
+                problem.state = Some(state);
+                problem.members = (!headers.is_empty()).then(|| (&json!({KEPT_HEADERS: headers})).into());
+            }
             Reason::OperationInProgress { left_ms } => {
                 problem.state = Some(OperationState::Running);
                 // Cap the delay, because most operations finish well before their deadline.
                 problem.retry_after_ms = left_ms.map(|left| left.clamp(100, 1000)).or(problem.retry_after_ms);
             }
-            Reason::Failover | Reason::OutdatedPolicy | Reason::Frozen { .. } => {
+            Reason::Failover { retry_after_ms } => {
                 problem.field = Some("grant".to_owned());
+                problem.retry_after_ms = retry_after_ms.or(problem.retry_after_ms);
             }
+            Reason::OutdatedPolicy | Reason::Frozen { .. } => problem.field = Some("grant".to_owned()),
             Reason::OutcomeUnknown => problem.state = Some(OperationState::Unknown),
             Reason::Unauthenticated(_)
             | Reason::InvalidPrecondition { .. }

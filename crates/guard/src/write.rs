@@ -179,7 +179,8 @@ impl<S: Transaction> Write<S> {
     }
 
     fn end_record(&mut self, state: OperationState, response: &WriteResponse) {
-        self.record.ended(state, response, self.guard.retention().max_answer_bytes, self.guard.now_unix_ms());
+        let limit = self.guard.retention().max_answer_bytes;
+        self.record.ended(state, response, limit, self.attempt.stores_response, self.guard.now_unix_ms());
         crate::idempotency::route::store(&mut self.record, &self.attempt);
         #[cfg(feature = "tracing")]
         if self.record.made.is_some_and(|made| made.get() <= self.permit.version_floor) {

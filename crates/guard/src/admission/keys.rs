@@ -64,7 +64,9 @@ pub(super) fn check_key_in_other_clusters<R: Records>(
 fn completed_verdict(record: &Record, retention_ms: u64, now_unix_ms: u64) -> Verdict {
     let kept_until = record.ended_unix_ms.unwrap_or_default().saturating_add(retention_ms);
     match &record.response {
-        StoredResponse::TooLarge => Verdict::Refused(Reason::AnswerTooLarge { state: record.state }),
+        StoredResponse::TooLarge => {
+            Verdict::Refused(Reason::AnswerTooLarge { state: record.state, headers: Vec::new() })
+        }
         StoredResponse::Kept(response) if now_unix_ms < kept_until => {
             Verdict::Done(record.replayed(response, Outcome::Replayed))
         }
@@ -139,7 +141,9 @@ fn reuse<R: Records>(
             Verdict::Done(record.replayed(response, Outcome::Reused))
         }
         // The attempt is rejected, so no record is stored under the new key.
-        StoredResponse::TooLarge => Verdict::Refused(Reason::AnswerTooLarge { state: first.state }),
+        StoredResponse::TooLarge => {
+            Verdict::Refused(Reason::AnswerTooLarge { state: first.state, headers: Vec::new() })
+        }
         StoredResponse::Retired | StoredResponse::Nothing => {
             Verdict::Refused(Reason::KeyRetired { state: first.state })
         }

@@ -287,7 +287,14 @@ impl Guard {
         written: Option<&Written>,
     ) -> Result<Done, GuardError<S::Error>> {
         let before = Some(record.state_at(self.now_unix_ms()));
-        record.ended(state, &response, self.retention().max_answer_bytes, self.now_unix_ms());
+        let stores_response = attempt.is_some_and(|attempt| attempt.stores_response);
+        record.ended(
+            state,
+            &response,
+            self.retention().max_answer_bytes,
+            stores_response,
+            self.now_unix_ms(),
+        );
         if let Some(attempt) = attempt {
             crate::idempotency::route::store(&mut record, attempt);
         }

@@ -101,6 +101,7 @@ impl AttemptParts {
         attempt.route = request.map(|(method, path)| route::digest(method, path, parameters));
 
         let declared = self.route.as_ref();
+        attempt.stores_response = declared.is_some_and(|route| route.stores_response);
         let from_path = || request.map(|(method, path)| route::name(method, path, parameters));
         attempt.origin = Origin {
             route: declared.map(|route| route.name.clone()).or_else(from_path),

@@ -54,6 +54,7 @@ pub(super) struct DeclaredRoute {
     pub(super) resource: &'static str,
     pub(super) is_shared: Option<bool>,
     pub(super) has_text_keys: bool,
+    pub(super) stores_response: bool,
 }
 
 /// The grant and idempotency key that every write requires.

@@ -231,6 +231,7 @@ impl GuardLayer {
             resource: route.resource,
             is_shared: route.is_shared,
             has_text_keys: route.has_text_keys,
+            stores_response: route.stores_response,
         });
         request.extensions_mut().insert(GuardHeaders { query, declarations, command, route, ..inspected });
         Ok(warning)

@@ -60,7 +60,7 @@ impl Eq for PositionOptions {}
 impl super::Route {
     /// Declares a [direct](Self::direct) read whose URL does not name its resource, for example because it has a slug.
     ///
-    /// The handler names the resource in the response header `Ringfence-Resource`. Such a read carries no version.
+    /// The handler names the resource in the response header `Ringfence-Resource`.
     #[must_use]
     pub fn named_by_response(path: &'static str) -> Self {
         Self::read(path, "").direct()

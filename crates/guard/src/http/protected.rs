@@ -3,24 +3,19 @@ use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes, caching,
     headers::read_positions,
     lookup::{Account, RefusedRoute},
-    read_position::{ReadPosition, Shown},
+    read_position::{ReadPosition, Shown, add_version},
     response::name_resource,
     writer::{Agent, Caller},
 };
 use crate::{
-    Guard, Version, cluster::StartingGuard, idempotency::response::VERSION_HEADER, postgres::agent_mark,
-    telemetry::requests::count_rejection,
+    Guard, Version, cluster::StartingGuard, postgres::agent_mark, telemetry::requests::count_rejection,
 };
 use axum::extract::MatchedPath;
 use axum_core::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use http::{
-    HeaderMap, HeaderValue, Method, StatusCode,
-    header::{ETAG, UPGRADE},
-    request::Parts,
-};
+use http::{HeaderMap, Method, StatusCode, header::UPGRADE, request::Parts};
 use ringfence_protocol::{
     Action, ErrorCode, GRANT_HEADER, PREVIEW_HEADER, Problem, ResourceId, WANT_READ_POSITION_HEADER,
     api::Lookup,
@@ -375,9 +370,7 @@ async fn read(request: Request, version: Option<(ResourceId, Version)>, inner: i
     if response.status().is_success()
         && let Some((resource, version)) = version
     {
-        let etag = HeaderValue::try_from(version.etag()).expect("a quoted number");
-        response.headers_mut().entry(ETAG).or_insert(etag);
-        response.headers_mut().insert(VERSION_HEADER, version.get().into());
+        add_version(&mut response, version);
         name_resource(resource.as_str(), &mut response);
     }
     response

@@ -1,8 +1,10 @@
 //! The read position in the response to an agent's read.
 use super::read_tables::ResourceTables;
-use crate::{Guard, Version, postgres::statement_log, store::calls::ReadRequest};
+use crate::{
+    Guard, Version, idempotency::response::VERSION_HEADER, postgres::statement_log, store::calls::ReadRequest,
+};
 use axum_core::response::Response;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode, header::ETAG};
 use ringfence_protocol::{READ_POSITION_HEADER, RESOURCE_HEADER, ResourceId};
 
 /// The content that a read's route declares.
@@ -26,6 +28,8 @@ pub(super) struct ReadPosition {
     with_version: Option<String>,
     /// With `with_version`, those of that resource. Otherwise it is empty only if no resource has several.
     tables: ResourceTables,
+    /// Lets the store find the version that a resource had at the position.
+    started: Option<String>,
     is_get: bool,
 }
 
@@ -38,7 +42,9 @@ impl ReadPosition {
         method: &Method,
     ) -> Option<Self> {
         let is_direct = !matches!(shown, Shown::Part);
-        let read = |resource| guard.begin_read(ReadRequest { resource, is_direct, needs_position: true });
+        let read = |resource| {
+            guard.begin_read(ReadRequest { resource, is_direct, needs_position: true, started: None })
+        };
         let begun = match read(resource.cloned()).await {
             // The resource's table may not be protected. The read is still direct.
             None if resource.is_some() => read(None).await?,
@@ -50,6 +56,7 @@ impl ReadPosition {
             version: begun.version.and_then(Version::new),
             with_version: begun.direct_header,
             tables: ResourceTables::first_of(begun.families)?,
+            started: begun.started,
             is_get: method == Method::GET,
             guard,
             shown,
@@ -99,21 +106,40 @@ impl ReadPosition {
             Shown::Resource(resource) if is_missing && self.guard.is_absent(resource.clone()).await => {
                 Some(direct(resource))
             }
-            Shown::NamedByResponse if status == 200 => {
-                let named = named_resource(response);
-                if named.is_none() {
-                    tracing::warn!(
-                        "a direct read has not named its resource, so it resolves no conflict; set `Ringfence-Resource`"
-                    );
-                }
-                named.as_ref().map(direct)
-            }
+            Shown::NamedByResponse if status == 200 => self.finish_named(response).await,
             Shown::Part | Shown::Resource(_) | Shown::NamedByResponse => None,
         };
         let value = HeaderValue::try_from(value.unwrap_or(self.position))
             .expect("resource IDs and positions are ASCII");
         response.headers_mut().insert(READ_POSITION_HEADER, value);
     }
+
+    /// Adds the version of the resource that a response names, and returns the header of its direct read.
+    async fn finish_named(&self, response: &mut Response) -> Option<String> {
+        let Some(resource) = named_resource(response) else {
+            tracing::warn!(
+                "a direct read has not named its resource, so it resolves no conflict; set `Ringfence-Resource`"
+            );
+            return None;
+        };
+
+        let without_version = format!("{resource}={}", self.position);
+        let Some(started) = self.started.clone() else { return Some(without_version) };
+        let read = ReadRequest { resource: Some(resource), started: Some(started), ..ReadRequest::default() };
+        // The resource's table may not be protected. The read is still direct.
+        let finished = self.guard.begin_read(read).await.unwrap_or_default();
+        if let Some(version) = finished.version.and_then(Version::new) {
+            add_version(response, version);
+        }
+        finished.direct_header.or(Some(without_version))
+    }
+}
+
+/// The application's own `ETag` stays.
+pub(super) fn add_version(response: &mut Response, version: Version) {
+    let etag = HeaderValue::try_from(version.etag()).expect("a quoted number");
+    response.headers_mut().entry(ETAG).or_insert(etag);
+    response.headers_mut().insert(VERSION_HEADER, version.get().into());
 }
 
 fn named_resource(response: &Response) -> Option<ResourceId> {

@@ -21,7 +21,7 @@ impl ResourceTables {
 
     /// Returns `None` if the store has failed, or if no protected table has the resource.
     pub(super) async fn of(guard: &Guard, resource: ResourceId) -> Option<Self> {
-        let read = ReadRequest { resource: Some(resource), is_direct: true, needs_position: false };
+        let read = ReadRequest { resource: Some(resource), is_direct: true, ..ReadRequest::default() };
         Self::first_of(guard.begin_read(read).await?.families)
     }
 

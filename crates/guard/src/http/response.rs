@@ -4,7 +4,7 @@ use crate::{
     error::GuardError,
     idempotency::{
         command::Command,
-        response::{Done, Outcome, VERSION_HEADER},
+        response::{Done, KEPT_HEADERS, Outcome, VERSION_HEADER},
     },
     precondition::etag::Version,
     refusal::Refusal,
@@ -12,10 +12,11 @@ use crate::{
 };
 use axum_core::response::{IntoResponse, Response};
 use http::{
-    HeaderName, HeaderValue, StatusCode,
+    HeaderMap, HeaderName, HeaderValue, StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use ringfence_protocol::{ErrorCode, Problem, REPLAYED_HEADER, RESOURCE_HEADER, problem::Resolver};
+use serde::Deserialize;
 
 /// An `application/problem+json` error response. Never cacheable, as RFC 6585 §3 requires for 428.
 #[derive(Debug)]
@@ -58,7 +59,8 @@ impl<E: std::error::Error + 'static> From<GuardError<E>> for Rejection {
 
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
-        let problem = *self.0;
+        let mut problem = *self.0;
+        let kept = take_kept_headers(&mut problem);
         let body = match problem.members {
             Some(_) => with_members(&problem).to_string().into_bytes(),
             None => serde_json::to_vec(&problem).expect("a problem always serializes to JSON"),
@@ -69,6 +71,7 @@ impl IntoResponse for Rejection {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        append_valid(headers, kept);
         if let Some((name, value)) = extra_header(&problem) {
             headers.insert(name, value);
         }
@@ -80,6 +83,20 @@ impl IntoResponse for Rejection {
             response.extensions_mut().insert(Conflict(problem));
         }
         response
+    }
+}
+
+/// Takes the headers out of an `answer_too_large`, which has no other member.
+fn take_kept_headers(problem: &mut Problem) -> Vec<(String, String)> {
+    let members = problem.members.take_if(|_| problem.error == ErrorCode::AnswerTooLarge);
+    members.and_then(|members| Vec::deserialize(&members.value()[KEPT_HEADERS]).ok()).unwrap_or_default()
+}
+
+fn append_valid(headers: &mut HeaderMap, pairs: Vec<(String, String)>) {
+    for (name, value) in pairs {
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+            headers.append(name, value);
+        }
     }
 }
 
@@ -162,11 +179,7 @@ impl IntoResponse for Done {
         };
         *response.status_mut() = status;
         let headers = response.headers_mut();
-        for (name, value) in reply.headers {
-            if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
-                headers.append(name, value);
-            }
-        }
+        append_valid(headers, reply.headers);
         let replayed = if outcome == Outcome::Replayed { "true" } else { "false" };
         headers.insert(REPLAYED_HEADER, HeaderValue::from_static(replayed));
         headers.insert(OUTCOME_HEADER, HeaderValue::from_static(outcome.as_str()));

@@ -62,6 +62,7 @@ pub struct Route {
     exempt_query: Vec<&'static str>,
     pub(super) exempt_headers: Vec<&'static str>,
     pub(super) has_text_keys: bool,
+    pub(super) stores_response: bool,
     /// Whether another route has the same resource and action. `None` if one of them declares no action.
     pub(super) is_shared: Option<bool>,
     pub(super) declarations: Declarations,
@@ -89,6 +90,7 @@ impl Route {
             exempt_query: Vec::new(),
             exempt_headers: Vec::new(),
             has_text_keys: false,
+            stores_response: false,
             is_shared: None,
             declarations: Declarations::NONE,
             positions: PositionOptions::NONE,
@@ -249,6 +251,15 @@ impl Route {
     #[must_use]
     pub const fn text_keys(mut self) -> Self {
         self.has_text_keys = true;
+        self
+    }
+
+    /// Declares that a response may be stored for retries although it has `Cache-Control: no-store`.
+    ///
+    /// A response with a credential, or above the size limit, is still not stored.
+    #[must_use]
+    pub const fn store_response(mut self) -> Self {
+        self.stores_response = true;
         self
     }
 

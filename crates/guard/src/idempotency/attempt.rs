@@ -32,6 +32,8 @@ pub struct Attempt {
     pub(crate) is_resumed: bool,
     /// Whether the handler runs before an approval, so that the request for it can have a summary.
     pub(crate) has_summary: bool,
+    /// Whether its response may be stored despite `Cache-Control: no-store`.
+    pub(crate) stores_response: bool,
     /// The error from online verification or from the route's declarations. It rejects the write, but not a replay.
     pub(crate) doubt: Option<Box<Problem>>,
     pub(crate) trace: Trace,
@@ -79,6 +81,7 @@ impl Attempt {
             is_watched: false,
             is_resumed: false,
             has_summary: false,
+            stores_response: false,
         }
     }
 

@@ -119,7 +119,7 @@ mod tests {
             let response = WriteResponse::new(from_value(case["status"].clone()).unwrap())
                 .with_header("cache-control", case["cache_control"].as_str().unwrap_or("private"))
                 .with_body("application/json", case["body"].as_str().unwrap());
-            assert_eq!(case["stored"], !response.is_confidential(), "{case}");
+            assert_eq!(case["stored"], !response.is_confidential(false), "{case}");
         }
     }
 }

@@ -93,6 +93,8 @@ pub struct Record {
     pub changed_fields: Vec<String>,
     /// The stored response.
     pub response: StoredResponse,
+    /// The headers of a response that is not stored. PostgreSQL keeps those about the write's changes, and no store returns any.
+    pub unstored_headers: Vec<(String, String)>,
     /// The completion time, in Unix milliseconds.
     pub ended_unix_ms: Option<u64>,
 }
@@ -127,6 +129,7 @@ impl Record {
             made: None,
             changed_fields: Vec::new(),
             response: StoredResponse::Nothing,
+            unstored_headers: Vec::new(),
             ended_unix_ms: None,
         }
     }
@@ -180,6 +183,7 @@ impl Record {
         state: OperationState,
         response: &WriteResponse,
         limit: usize,
+        ignores_no_store: bool,
         now_unix_ms: u64,
     ) {
         let kept = response.to_stored();
@@ -187,7 +191,8 @@ impl Record {
         self.made =
             response.header("etag").filter(|_| state == OperationState::Succeeded).and_then(newest_of);
         self.ended_unix_ms = Some(now_unix_ms);
-        self.response = if kept.body.len() > limit || kept.is_confidential() {
+        self.response = if kept.body.len() > limit || kept.is_confidential(ignores_no_store) {
+            self.unstored_headers = kept.headers;
             StoredResponse::TooLarge
         } else {
             StoredResponse::Kept(kept)

@@ -1,11 +1,16 @@
 //! Responses that are stored with an operation and replayed to retries.
 use super::credentials::has_credential;
 use crate::precondition::etag::Version;
-use ringfence_protocol::{CHANGED_HEADER, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
+use ringfence_protocol::{
+    CHANGED_HEADER, CREATED_HEADER, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER,
+};
 use serde::{Deserialize, Serialize};
 
 /// The header that carries the resource version, for clients behind proxies that rewrite `ETag`.
 pub const VERSION_HEADER: &str = "ringfence-version";
+
+/// The member of a refusal or of a lookup's record with the headers that outlast a response which is not stored.
+pub(crate) const KEPT_HEADERS: &str = "kept_headers";
 
 /// The lowercase names of the headers stored for replay.
 ///
@@ -89,20 +94,21 @@ impl WriteResponse {
     }
 
     /// Returns whether the body must not be stored. An error issues no credential, but may name the field.
-    pub(crate) fn is_confidential(&self) -> bool {
+    pub(crate) fn is_confidential(&self, ignores_no_store: bool) -> bool {
         if self.status >= 400 || self.body.is_empty() {
             return false;
         }
         let headers = self.headers.iter().filter(|(name, _)| name == "cache-control");
         let mut directives = headers.flat_map(|(_, value)| value.split(','));
-        directives.any(|each| each.trim().eq_ignore_ascii_case("no-store")) || has_credential(&self.body)
+        let is_marked = directives.any(|each| each.trim().eq_ignore_ascii_case("no-store"));
+        (is_marked && !ignores_no_store) || has_credential(&self.body)
     }
 
     /// Returns a copy with only the headers stored for replay.
     pub(crate) fn to_stored(&self) -> Self {
         let headers = self.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
         let kept = headers.filter(|(name, _)| {
-            [RESOURCE_HEADER, READ_POSITION_HEADER, CHANGED_HEADER].contains(&name.as_str())
+            [RESOURCE_HEADER, READ_POSITION_HEADER, CHANGED_HEADER, CREATED_HEADER].contains(&name.as_str())
                 || REPLAYED_HEADERS.contains(&name.as_str())
         });
         Self { status: self.status, headers: kept.collect(), body: self.body.clone() }

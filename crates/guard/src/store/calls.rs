@@ -65,6 +65,8 @@ pub struct ReadRequest {
     pub resource: Option<ResourceId>,
     pub is_direct: bool,
     pub needs_position: bool,
+    /// The result of an earlier call without a resource. This then stands for `ringfence.finish_read`.
+    pub started: Option<String>,
 }
 
 /// The result of `ringfence.begin_read`.
@@ -73,7 +75,9 @@ pub struct BegunRead {
     pub read_position: Option<String>,
     pub version: Option<u64>,
     pub direct_header: Option<String>,
+    #[serde(default)]
     pub families: Json,
+    pub started: Option<String>,
 }
 
 /// The arguments of `ringfence.look_up`.

@@ -354,7 +354,7 @@ async fn a_direct_read_counts_beside_more_open_transactions_than_a_position_list
 }
 
 #[tokio::test]
-async fn a_read_by_slug_is_direct_and_has_no_version() {
+async fn a_read_by_slug_is_direct_and_has_a_version() {
     let grants = TestGrants::default();
     let (notes, grant) = (with_positions(&grants).await, grants.grant(&["note/1"]));
     let listed = notes.position("POST /login").await;
@@ -362,7 +362,7 @@ async fn a_read_by_slug_is_direct_and_has_no_version() {
 
     assert!(!notes.position("GET /slugs/first?fields=id").await.contains('='));
     let direct = notes.position("GET /slugs/first").await;
-    assert!(direct.starts_with("note/1=") && !direct.contains(';'), "{direct}");
+    assert!(direct.starts_with("note/1=") && direct.contains(",note/1;"), "{direct}");
     assert_eq!(notes.edit_from(&grant, &format!("{listed},{direct}"), "slug").await.status(), 204);
 }
 

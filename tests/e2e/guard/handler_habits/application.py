@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import httpx
 import psycopg
@@ -93,6 +94,21 @@ class Application:
         self._grants[id] = self._grants.get(id) or self._cluster.run().acquire(f"order/{id}")["grant"]
         headers = {"Authorization": "bot", "Ringfence-Grant": self._grants[id]}
         return self._patch(f"/checked/{id}", headers | preconditions | {"Idempotency-Key": str(uuid.uuid4())})
+
+    def copy(self, path: str, id: int, headers: dict[str, str] | None = None) -> httpx.Response:
+        """Send an agent's request for a copy of the order. Each one for that order has the same key."""
+        return self._patch(f"/{path}/{id}", self._copy_headers(id) | (headers or {}))
+
+    def look_up_copy(self, path: str, id: int) -> dict[str, Any]:
+        lookup = json.dumps({"method": "PATCH", "keys": [f"copy-{id}"], "responses": True})
+        headers = self._copy_headers(id) | {"Ringfence-Lookup": lookup}
+        found = HTTP.get(f"{self.service.url}/{path}/{id}", headers=headers).raise_for_status()
+        record: dict[str, Any] = found.json()["records"][f"copy-{id}"]
+        return record
+
+    def _copy_headers(self, id: int) -> dict[str, str]:
+        self._grants[-id] = self._grants.get(-id) or self._cluster.run().acquire(f"copy/{id}")["grant"]
+        return {"Authorization": "bot", "Ringfence-Grant": self._grants[-id], "Idempotency-Key": f"copy-{id}"}
 
     def edit_as_person(self, id: int) -> None:
         self._db.execute("UPDATE orders SET text = text || '?' WHERE id = %s", [id])

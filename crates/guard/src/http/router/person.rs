@@ -25,6 +25,7 @@ pub(super) struct PersonalRequest {
     guard: StartingGuard,
     action: &'static str,
     business_key: Vec<&'static str>,
+    stores_response: bool,
     parameters: BTreeMap<String, String>,
     method: Method,
     uri: Uri,
@@ -36,6 +37,7 @@ pub(super) struct PersonalRequest {
 pub(super) struct PersonalClaim {
     verdict: Value,
     max_answer_bytes: usize,
+    stores_response: bool,
 }
 
 impl PersonalRequest {
@@ -49,6 +51,7 @@ impl PersonalRequest {
             guard,
             action: route.action.unwrap_or_default(),
             business_key: route.business_key.clone(),
+            stores_response: route.stores_response,
             parameters: parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
             method: head.method.clone(),
             uri: head.uri.clone(),
@@ -83,7 +86,11 @@ impl PersonalRequest {
         let claim = query_scalar::<_, Value>("SELECT ringfence.claim_personal_effect($1)").bind(effect);
         let verdict = claim.fetch_one(&mut **transaction).await.map_err(failure)?;
         if verdict["verdict"] == "permitted" {
-            return Ok(PersonalClaim { verdict, max_answer_bytes: retention.max_answer_bytes });
+            return Ok(PersonalClaim {
+                verdict,
+                max_answer_bytes: retention.max_answer_bytes,
+                stores_response: self.stores_response,
+            });
         }
         Err(response_to(&verdict)
             .unwrap_or_else(|| internal("the verdict on a person's effect is unreadable").into_response()))
@@ -134,8 +141,9 @@ impl PersonalClaim {
         response: Option<&WriteResponse>,
     ) -> Result<(), sqlx::Error> {
         let stored = response.map(WriteResponse::to_stored);
-        let kept =
-            stored.as_ref().filter(|it| it.body.len() <= self.max_answer_bytes && !it.is_confidential());
+        let kept = stored
+            .as_ref()
+            .filter(|it| it.body.len() <= self.max_answer_bytes && !it.is_confidential(self.stores_response));
         let end = query("SELECT ringfence.end_personal_effect($1, $2, $3, $4)")
             .bind(self.verdict.clone())
             .bind(response.map(|it| i32::from(it.status)))

@@ -204,9 +204,11 @@ fn response_of(record: &Record) -> [Value; 3] {
         StoredResponse::Kept(response) => Some(response),
         StoredResponse::Nothing | StoredResponse::TooLarge | StoredResponse::Retired => None,
     };
+    // The end of an effect has its changes only in these headers.
+    let unstored = Some(&record.unstored_headers).filter(|headers| !headers.is_empty());
     [
         Value::Integer(response.map(|response| response.status.into())),
-        Value::Json(response.map(|response| json!(response.headers))),
+        Value::Json(response.map(|response| &response.headers).or(unstored).map(|headers| json!(headers))),
         Value::Bytes(response.map(|response| response.body.clone())),
     ]
 }
@@ -256,6 +258,8 @@ enum SqlRefusal {
     },
     AnswerTooLarge {
         state: OperationState,
+        #[serde(default)]
+        kept_headers: Vec<(String, String)>,
     },
     KeyRetired {
         state: OperationState,
@@ -273,6 +277,7 @@ enum SqlRefusal {
         lease: LeaseId,
         #[serde(default)]
         failover: bool,
+        retry_after_ms: Option<u64>,
     },
     ApprovalRequired,
     ApprovalMismatch {
@@ -346,7 +351,9 @@ impl SqlRefusal {
             Self::OutcomeUnknown { other_cluster } => {
                 other_cluster.map_or(Reason::OutcomeUnknown, Reason::OtherCluster)
             }
-            Self::AnswerTooLarge { state } => Reason::AnswerTooLarge { state },
+            Self::AnswerTooLarge { state, kept_headers } => {
+                Reason::AnswerTooLarge { state, headers: kept_headers }
+            }
             Self::KeyRetired { state } => Reason::KeyRetired { state },
             Self::OutOfScope => explained(Reason::OutOfScope),
             Self::ActionNotPermitted { compensation: true } => Reason::Compensation,
@@ -355,8 +362,8 @@ impl SqlRefusal {
                 explained(Reason::ActionNotPermitted { action })
             }
             Self::StaleFence { fence, newer } => Reason::StaleFence { fence, newer: newer.into() },
-            Self::GrantExpired { failover: true, .. } => Reason::Failover,
-            Self::GrantExpired { lease, failover: false } => Reason::GrantExpired { lease },
+            Self::GrantExpired { failover: true, retry_after_ms, .. } => Reason::Failover { retry_after_ms },
+            Self::GrantExpired { lease, failover: false, .. } => Reason::GrantExpired { lease },
             Self::ApprovalRequired => Reason::ApprovalRequired,
             Self::ApprovalMismatch { what } => {
                 let known = approval::BOUND_FIELDS.into_iter().find(|bound| *bound == what);

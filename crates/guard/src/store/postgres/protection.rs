@@ -44,6 +44,7 @@ pub(super) fn position_refusal(verdict: &Json) -> Option<Reason> {
         detail,
         resources,
         changes: changes(verdict),
+        is_same_body: verdict["same_body"] == true,
     })
 }
 
@@ -54,6 +55,7 @@ pub(crate) fn checked_rows(result: &Json) -> CheckedRows {
         created: result["created"].as_str().map(str::to_owned),
         written: Deserialize::deserialize(&result["written"]).ok(),
         changed: result["changed"].as_str().map(str::to_owned),
+        created_resources: result["created_resources"].as_str().map(str::to_owned),
     }
 }
 

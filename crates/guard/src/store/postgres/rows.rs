@@ -42,6 +42,13 @@ pub(super) fn in_realm(
 
 pub(super) fn begin_read(read: &ReadRequest) -> Statement {
     let resource = Value::optional_text(read.resource.as_ref().map(ResourceId::as_str));
+    if let Some(started) = &read.started {
+        return Statement::new(
+            "SELECT to_jsonb(ringfence.finish_read($1, $2))",
+            [resource, Value::text(started)],
+        );
+    }
+
     let [is_direct, needs_position] =
         [read.is_direct, read.needs_position].map(|it| Value::Boolean(Some(it)));
     Statement::new("SELECT to_jsonb(ringfence.begin_read($1, $2, $3))", [resource, is_direct, needs_position])
@@ -229,6 +236,7 @@ fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Error> {
         approval: row.approval,
         reference: row.reference,
         response,
+        unstored_headers: Vec::new(),
         ended_unix_ms: row.ended_unix_ms,
     })
 }

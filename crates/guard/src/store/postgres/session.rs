@@ -9,6 +9,7 @@ use crate::{
     error::GuardError,
     fence::high_water_marks::{ModeMarks, Realm},
     history::{ClusterDecision, Reseeded, UndecidedCluster},
+    idempotency::response::KEPT_HEADERS,
     idempotency::{Record, RecordId},
     protection::CheckedRows,
     store::{
@@ -27,7 +28,7 @@ use ringfence_protocol::{
     id::ClusterId,
 };
 use serde::de::DeserializeOwned;
-use serde_json::{Value as Json, json};
+use serde_json::{Map, Value as Json, json};
 
 const SAVEPOINT: Statement = Statement::command("SAVEPOINT ringfence_judged");
 const UNDO: Statement = Statement::command("ROLLBACK TO ringfence_judged");
@@ -179,7 +180,15 @@ impl<S: Session> Transaction for S {
         &mut self,
         lookup: &LookupRequest<'_>,
     ) -> Result<Option<LookupResult>, GuardError<S::Error>> {
-        decode(send_one(self, rows::look_up(lookup)).await?).map(Some)
+        let mut found = send_one(self, rows::look_up(lookup)).await?;
+        for record in
+            found.get_mut("records").and_then(Json::as_object_mut).into_iter().flat_map(Map::values_mut)
+        {
+            if let Some(kept) = record.get_mut(KEPT_HEADERS).map(Json::take) {
+                record["headers"] = kept;
+            }
+        }
+        decode(found).map(Some)
     }
 
     async fn command_key(&mut self) -> Result<Vec<u8>, GuardError<S::Error>> {

@@ -97,6 +97,7 @@ impl Row {
                 Response::TooLarge => StoredResponse::TooLarge,
                 Response::Retired => StoredResponse::Retired,
             },
+            unstored_headers: Vec::new(),
             ended_unix_ms: self.ended_unix_ms,
         })
     }

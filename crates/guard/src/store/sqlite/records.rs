@@ -224,6 +224,7 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Record> {
         approval: parsed_option(row, 15)?,
         reference: row.get(16)?,
         response: response_of(row)?,
+        unstored_headers: Vec::new(),
         ended_unix_ms: row.get::<_, Option<i64>>(21)?.map(i64::cast_unsigned),
         made: row.get(22)?,
         changed_fields: changed_fields(row)?,

@@ -113,16 +113,14 @@ async fn only_an_agent_gets_a_position_and_a_version() {
     let read = shop.send("GET /products/1", PERSON, "").await;
     assert!(!read.headers.contains_key("etag") && !read.headers.contains_key(POSITION), "{read:?}");
 
-    for (path, is_direct, has_version) in
-        [("/products/1", true, true), ("/slugs/kettle", true, false), ("/products", false, false)]
-    {
+    for (path, is_direct) in [("/products/1", true), ("/slugs/kettle", true), ("/products", false)] {
         let read = shop.send(&format!("GET {path}"), &shop.agent_of("shop/**"), "").await;
         assert_eq!(
             read.headers[POSITION].to_str().unwrap().contains("shop/products/1="),
             is_direct,
             "{path}"
         );
-        assert_eq!(read.headers.contains_key("etag"), has_version, "{path}");
+        assert_eq!(read.headers.contains_key("etag"), is_direct, "{path}");
     }
 }
 

@@ -3,6 +3,7 @@
 import json
 import os
 import threading
+import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
@@ -23,6 +24,12 @@ def naming_headers(slug: str) -> dict[str, str]:
     return {"Ringfence-Resource": f"order/{slug[3:]}"} if slug.startswith("no-") else {}
 
 
+def copy(sql: Callable[[str], Any], id: int, request: Any) -> dict[str, str]:
+    """Return the headers of the response."""
+    sql(f"INSERT INTO orders VALUES (-{id}, '{request.headers.get('X-Account', 'none')}')")
+    return {"Cache-Control": "no-store"}
+
+
 class Abandoned(Exception):
     """Rolls back a transaction."""
 
@@ -33,6 +40,8 @@ class Stack:
     """Runs a statement, which commits unless it is in a transaction. Returns its first value, if any."""
     transaction: Callable[[], AbstractContextManager[Any]]
     duplicate_key: type[Exception]
+    durable: Callable[[], AbstractContextManager[Any]] | None = None
+    """A transaction that ends in an explicit commit. Default: `transaction`."""
 
 
 @dataclass
@@ -94,6 +103,13 @@ class Handlers:
         with self.db.transaction():
             self.edit()
         return 422
+
+    def slow_provider(self) -> None:
+        with (self.db.durable or self.db.transaction)():
+            self.db.sql("SET idle_in_transaction_session_timeout = '1s'")
+            self.edit()
+        time.sleep(1.2)
+        self.db.sql("RESET idle_in_transaction_session_timeout")
 
     def pool_helper(self) -> None:
         self.read_only()

@@ -55,6 +55,12 @@ def controller(cls: Any) -> Any:
     return cls
 
 
+def add_copy_routes(copy: Callable[..., JSONResponse]) -> None:
+    for path, is_stored in (("/copies/{id}", False), ("/stored-copies/{id}", True)):
+        declare = guarded(guard, "copy/{id}", "copy", protected=True, store_response=is_stored)
+        app.patch(path)(if_guarded(declare)(copy))
+
+
 def add_indirect_routes(connect: Callable[..., Any], edit_on: Callable[[int, Any], JSONResponse]) -> None:
     """Add the habits that differ in how the handler gets its connection."""
     through = if_guarded(guarded(guard, RESOURCE, "edit", database=connect, protected=True, positions=False))

@@ -35,7 +35,7 @@ def sql(query: str) -> Any:
 
 
 def respond(request: HttpRequest, id: int, habit: str) -> JsonResponse:
-    db = _orders.Stack(sql, transaction.atomic, IntegrityError)
+    db = _orders.Stack(sql, transaction.atomic, IntegrityError, lambda: transaction.atomic(durable=True))
     handlers = _orders.Handlers(db, id, request.headers.get("If-Match"), lambda: edit(request, id=id))
     return JsonResponse({}, status=handlers.run(habit))
 
@@ -61,6 +61,14 @@ def take_fee(request: HttpRequest, id: int) -> JsonResponse:
     return JsonResponse({})
 
 
+def copying(is_stored: bool) -> Any:
+    @if_guarded(guarded(guard, "copy/{id}", "copy", protected=True, store_response=is_stored))
+    def copy(request: HttpRequest, id: int) -> JsonResponse:
+        return JsonResponse({}, headers=_orders.copy(sql, id, request))
+
+    return copy
+
+
 def seen(request: HttpRequest, id: int) -> JsonResponse:
     return JsonResponse({"text": _orders.seen.get(id)}, status=200 if id in _orders.seen else 404)
 
@@ -68,6 +76,8 @@ def seen(request: HttpRequest, id: int) -> JsonResponse:
 urlpatterns = [
     path("slugs/<slug>", read_by_slug),
     path("checked/<int:id>", take_fee),
+    path("copies/<int:id>", copying(is_stored=False)),
+    path("stored-copies/<int:id>", copying(is_stored=True)),
     path("orders/<int:id>", read),
     path("orders/<int:id>/seen", seen),
     path("orders/<int:id>/edit", edit),

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Annotated, Any
 
 import _orders
-from _orders_api import add_indirect_routes, app, checked, shared
+from _orders_api import add_copy_routes, add_indirect_routes, app, checked, shared
 from fastapi import Depends, Request
 from fastapi.responses import JSONResponse
 from psycopg import Connection, IntegrityError
@@ -32,6 +32,11 @@ def edit(id: int, request: Request, db: Db) -> JSONResponse:
 def take_fee(id: int, db: Db) -> JSONResponse:
     db.execute("SELECT take_fee(%s)", [id])
     return JSONResponse({})
+
+
+@add_copy_routes
+def copy(id: int, request: Request, db: Db) -> JSONResponse:
+    return JSONResponse({}, headers=_orders.copy(db.execute, id, request))
 
 
 def respond(id: int, habit: str, request: Request, db: Db) -> JSONResponse:

@@ -5,8 +5,8 @@ from contextlib import contextmanager, nullcontext
 from typing import Annotated, Any
 
 import _orders
-from _orders_api import add_indirect_routes, app, checked, shared
-from fastapi import Depends, Header
+from _orders_api import add_copy_routes, add_indirect_routes, app, checked, shared
+from fastapi import Depends, Header, Request
 from fastapi.responses import JSONResponse
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import IntegrityError
@@ -53,6 +53,11 @@ def edit(id: int, db: Db) -> JSONResponse:
 def take_fee(id: int, db: Db) -> JSONResponse:
     Statements(db).sql(f"SELECT take_fee({id})")
     return JSONResponse({})
+
+
+@add_copy_routes
+def copy(id: int, request: Request, db: Db) -> JSONResponse:
+    return JSONResponse({}, headers=_orders.copy(Statements(db).sql, id, request))
 
 
 def respond(id: int, habit: str, db: Db, if_match: Annotated[str | None, Header()] = None) -> JSONResponse:

@@ -194,6 +194,28 @@ async fn take_fee(db: &mut PgConnection, id: i32) -> Result<(StatusCode, Json<Va
     Ok((StatusCode::OK, Json(json!({}))))
 }
 
+async fn copy(
+    State(service): State<Service>,
+    Path(id): Path<i32>,
+    headers: HeaderMap,
+    writer: Writer,
+) -> Result<Response, Failure> {
+    let transaction = service.pool.begin().await?;
+    let account = account_in(&headers);
+    writer
+        .write(transaction, json!({"account": account}), async |db| insert_copy(db, id, account).await)
+        .await
+}
+
+fn account_in(headers: &HeaderMap) -> &str {
+    headers.get("x-account").and_then(|value| value.to_str().ok()).unwrap_or("none")
+}
+
+async fn insert_copy(db: &mut PgConnection, id: i32, account: &str) -> Result<Response, Failure> {
+    query("INSERT INTO orders VALUES ($1, $2)").bind(-id).bind(account).execute(db).await?;
+    Ok(([("cache-control", "no-store")], Json(json!({}))).into_response())
+}
+
 async fn read_by_slug(Path(slug): Path<String>) -> impl IntoResponse {
     (slug.strip_prefix("no-").map(|id| [("ringfence-resource", format!("order/{id}"))]), ())
 }
@@ -230,9 +252,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             Route::read("/orders/{id}", "order/{id}").direct(),
             Route::named_by_response("/slugs/{slug}"),
             Route::write(Method::PATCH, "/checked/{id}", "order/{id}", "edit").positions(),
+            Route::write(Method::PATCH, "/copies/{id}", "copy/{id}", "copy"),
+            Route::write(Method::PATCH, "/stored-copies/{id}", "copy/{id}", "copy").store_response(),
             Route::write(Method::PATCH, HABIT_PATH, "order/{id}", "edit").without_positions(),
         ];
         let router = router.route("/slugs/{slug}", get(read_by_slug)).route("/checked/{id}", patch(checked));
+        let router = router.route("/copies/{id}", patch(copy)).route("/stored-copies/{id}", patch(copy));
         router.route(HABIT_PATH, patch(guarded)).layer(ProtectLayer::new(guard, routes, agent))
     };
 

@@ -266,6 +266,21 @@ def test_a_slug_a_stream_and_a_dependency_with_options(shop, bot):
     assert bot.read(id).json() == [1]
 
 
+def test_a_router_stores_responses_despite_no_store_but_no_credential(shop):
+    app = FastAPI()
+
+    @app.post("/{member}")
+    def echo(member: str, response: Response):
+        response.headers["Cache-Control"] = "no-store"
+        return {member: "a"}
+
+    shop.guard_routers(app, store_response=True)
+    with local_grants(shop.guard) as grants, TestClient(app) as http:
+        for path, retried in (("/name", 200), ("/token", 422)):
+            headers = BOT | {"Ringfence-Grant": grants.issue("shop/**"), "Idempotency-Key": str(uuid.uuid4())}
+            assert [http.post(path, headers=headers).status_code for _ in range(2)] == [200, retried]
+
+
 def start(app):
     with TestClient(app):
         pass
