@@ -120,6 +120,22 @@ def test_position_of_a_draft_applies_until_it_runs_again_or_is_declared_unused(n
 
 @pytest.mark.matrix
 @protected_only
+def test_function_without_a_read_saves_a_draft_that_has_run_again(note):
+    def attempt(edit):
+        with note.take() as lease:
+            lease.step("first", lambda: note.append(lease))
+            draft = lease.step("draft", note.read, lease, rerunnable=True)
+            edit()
+            note.save(lease, lambda: note.write(lease, draft + "+draft").status_code)
+
+    with pytest.raises(WriteRejected):
+        attempt(lambda: note.edit("second"))
+    attempt(lambda: None)
+    assert note.text == "second+draft"
+
+
+@pytest.mark.matrix
+@protected_only
 def test_job_whose_draft_stays_stale_asks_for_a_person(note):
     for _ in range(2):
         with pytest.raises(WriteRejected), note.take() as lease:

@@ -20,8 +20,9 @@ from .observer import OBSERVER, setting
 MAX_INVOCATIONS = 32
 _LEAVING = (AlreadyWritten, ApprovalDenied, ApprovalPending, LeaseLost, OutcomeUnknown)
 _DRAFT = (
-    "if the step uses the result of an earlier step, declare that one `rerunnable=True` and retry the job. "
-    "Otherwise pass `uses_drafts=False` to this step"
+    "if the step uses the result of an earlier step, declare that one `rerunnable=True`, let it read each "
+    "changed resource at its own URL, and retry the job. Or read inside the function, and pass "
+    "`uses_drafts=False` to this step"
 )
 _FINAL = {
     "unread": (

@@ -80,6 +80,8 @@ class InvocationReads:
             name: _oldest(read, basis, drafted, renewed.get(name))
             for name, read in ({it: renewed[it] for it in renewed if it not in shown} | shown).items()
         }
+        # The run's oldest position only stands in for a read. It would undo a draft's renewal in every retry.
+        direct_items |= {name: it for name, it in renewed.items() if not of_same_database(it.position, own)}
         header = replace(header_of([*basis, *drafted], direct_items), writer=writer, is_checked=bool(shown))
         return header, "draft" if drafted else None if own else "unread"
 

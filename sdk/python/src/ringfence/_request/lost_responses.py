@@ -130,8 +130,11 @@ def _is_inconclusive(response: Any, write: InvokedWrite, waits_itself: bool) -> 
     status, code = response.status_code, code_of(response)
     if code == "operation_in_progress":
         return not waits_itself
-    if response.headers.get("Ringfence-State") == "failed":
+    if (state := response.headers.get("Ringfence-State")) == "failed":
         return False
+    # A gateway has lost a guard's response, and its own resend has proved nothing.
+    if (code, state) == ("busy", "unknown"):
+        return True
     is_bare = code not in ("busy", "outcome_unknown") and not any(
         map(response.headers.__contains__, _OWN_HEADERS)
     )
