@@ -147,6 +147,10 @@ impl InvocationWrite<'_> {
         let Self { invocation, key, sending, previous, .. } = self;
         if is_already_written(&response) {
             sending.succeed();
+            if let Some(positions) = positions {
+                positions.adopt(response.headers());
+                positions.note_changes(response.headers(), false);
+            }
             let first = FirstWrite::new(None, response.headers().clone());
             invocation.note_already_written(first.clone());
             return Err(reqwest_middleware::Error::middleware(JobError::AlreadyWritten(first)));

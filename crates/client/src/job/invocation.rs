@@ -34,38 +34,33 @@ impl JobWrite<'_> {
         result
     }
 
-    /// Sends one request of the write, and again while its response is lost.
-    pub(super) async fn exchange_until_answered(
+    /// Returns whether to resend an invocation's write, because its response was lost. `resends` counts the earlier ones.
+    pub(super) async fn wait_if_lost(
         &mut self,
-        invocation: &Invocation,
-        request: &Request<Bytes>,
-    ) -> Result<Response<Bytes>, JobError> {
-        // Headers that do not fit must fail before the write is announced.
-        self.authorized(request)?;
-
-        let mut resends = 0;
-        loop {
-            let result = self.exchange_once(request).await;
-            let last = match &result {
-                Err(JobError::Send(error)) if resends > 0 || matches!(error, SendError::NoAnswer(_)) => {
-                    error.to_string()
-                }
-                Err(JobError::Status(response)) if Reply::of(response).needs_resend(resends > 0) => {
-                    format!("the status {}", response.status())
-                }
-                Ok(_) | Err(_) => return result,
-            };
-
-            resends += 1;
-            if resends > MAX_RESENDS {
-                // The last copy's rejection says nothing about the first.
-                (self.finding, self.last_evidence) = (None, None);
-                let error = invocation.note_unknown(IdempotencyKey::from_text(&self.entry.key).ok(), &last);
-                return Err(SendError::NoAnswer(error.to_string()).into());
+        result: &Result<Response<Bytes>, JobError>,
+        resends: &mut u32,
+    ) -> Result<bool, JobError> {
+        let Some(invocation) = &self.invocation else { return Ok(false) };
+        let last = match result {
+            Err(JobError::Send(error)) if *resends > 0 || matches!(error, SendError::NoAnswer(_)) => {
+                error.to_string()
             }
-            wait_to_resend(self.job.lease(), resends).await?;
-            tracing::debug!(resends, last, "the write's response was lost, so it is resent");
+            Err(JobError::Status(response)) if Reply::of(response).needs_resend(*resends > 0) => {
+                format!("the status {}", response.status())
+            }
+            Ok(_) | Err(_) => return Ok(false),
+        };
+
+        if *resends == MAX_RESENDS {
+            // The last copy's rejection says nothing about the first.
+            (self.finding, self.last_evidence) = (None, None);
+            let error = invocation.note_unknown(IdempotencyKey::from_text(&self.entry.key).ok(), &last);
+            return Err(SendError::NoAnswer(error.to_string()).into());
         }
+        *resends += 1;
+        wait_to_resend(self.job.lease(), *resends).await?;
+        tracing::debug!(resends, last, "the write's response was lost, so it is resent");
+        Ok(true)
     }
 
     /// Prepares for the next invocation, which can decide on another write or on none.

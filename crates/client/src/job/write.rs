@@ -127,6 +127,14 @@ fn is_approval_unfit(finding: &WriteFinding) -> bool {
     finding.kind == FindingKind::Rejected && matches!(finding.status, Some(409 | 412))
 }
 
+fn response_in(result: &mut Result<Response<Bytes>, JobError>) -> Option<&mut Response<Bytes>> {
+    match result {
+        Ok(response) => Some(response),
+        Err(JobError::Status(response)) => Some(response),
+        Err(_) => None,
+    }
+}
+
 fn with_header(
     request: &Request<Bytes>,
     name: &'static str,
@@ -482,9 +490,10 @@ impl<'a> JobWrite<'a> {
         result
     }
 
-    /// Sends the write, and again if the guard asks for a direct read or a newer grant, or after a freeze.
+    /// Sends the write, and again if the guard asks for a direct read or a newer grant, after a freeze, or in an invocation
+    /// after a lost response.
     async fn exchange(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
-        let (mut request, mut renewals) = (request.clone(), GrantRenewals::default());
+        let (mut request, mut renewals, mut resends) = (request.clone(), GrantRenewals::default(), 0);
         loop {
             // The write is not announced yet, so its outcome stays known if the worker dies meanwhile.
             if self.job.taken.is_frozen() {
@@ -495,27 +504,31 @@ impl<'a> JobWrite<'a> {
                 positions.set_header(request.headers_mut())?;
             }
             let grant = Arc::clone(&self.job.taken.grants().borrow().grant);
-            let mut result = match self.invocation.clone() {
-                Some(invocation) => Box::pin(self.exchange_until_answered(&invocation, &request)).await,
-                None => self.exchange_once(&request).await,
-            };
-            let response = match &mut result {
-                Ok(response) => response,
-                Err(JobError::Status(response)) => response.as_mut(),
-                Err(_) => return result,
-            };
+            if self.invocation.is_some() {
+                // Reads that do not fit in the headers must fail before the write is announced.
+                self.authorized(&request)?;
+            }
+            let mut result = self.exchange_once(&request).await;
 
-            if Box::pin(self.job.is_stopped_by_freeze(response, &grant)).await {
-                // With its status, the rejection would count as the step's outcome.
-                self.finding.iter_mut().for_each(|finding| finding.status = None);
+            if let Some(response) = response_in(&mut result) {
+                if Box::pin(self.job.is_stopped_by_freeze(response, &grant)).await {
+                    // With its status, the rejection would count as the step's outcome.
+                    self.finding.iter_mut().for_each(|finding| finding.status = None);
+                    continue;
+                }
+                if self.announcement.target.is_some()
+                    && Box::pin(renewals.renew(&self.job.taken, &grant, response)).await
+                {
+                    continue;
+                }
+            }
+            if Box::pin(self.wait_if_lost(&result, &mut resends)).await? {
                 continue;
             }
-            if self.announcement.target.is_some()
-                && Box::pin(renewals.renew(&self.job.taken, &grant, response)).await
-            {
-                continue;
-            }
-            let Some(positions) = &mut self.positions else { return result };
+
+            let (Some(positions), Some(response)) = (&mut self.positions, response_in(&mut result)) else {
+                return result;
+            };
             if !positions.receive(response.status(), response.headers(), response.body()) {
                 positions.explain(response);
                 return result;
@@ -523,10 +536,7 @@ impl<'a> JobWrite<'a> {
         }
     }
 
-    pub(super) async fn exchange_once(
-        &mut self,
-        request: &Request<Bytes>,
-    ) -> Result<Response<Bytes>, JobError> {
+    async fn exchange_once(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         self.is_unconfirmed = true;
         self.report().await?;
         let parts = self.job.routing.parts_of(request);
@@ -715,7 +725,7 @@ impl<'a> JobWrite<'a> {
         Ok(None)
     }
 
-    pub(super) fn authorized(&self, request: &Request<Bytes>) -> Result<Request<Bytes>, JobError> {
+    fn authorized(&self, request: &Request<Bytes>) -> Result<Request<Bytes>, JobError> {
         let (mut request, grant) = (request.clone(), self.job.taken.authority()?.grant);
         let (name, value) = match self.announcement.target {
             Some(_) => (GRANT_HEADER, grant.to_string()),

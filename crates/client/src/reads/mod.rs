@@ -22,7 +22,7 @@ use http::{
 use invocation::InvocationReads;
 pub(crate) use invocation::{Drafts, Final};
 use ordered::Ordered;
-use remembered::{CURRENT_STEP, PendingWrite, Reader, RememberedReads};
+use remembered::{CURRENT_STEP, PendingWrite, Reader, Recurrence, RememberedReads};
 use ringfence_protocol::{
     CHANGED_HEADER, ErrorCode, IF_VERSION_HEADER, READ_POSITION_HEADER, REPLAYED_HEADER, RESOURCE_HEADER,
 };
@@ -36,6 +36,8 @@ use std::{
 const OWN_CONDITIONS: [&str; 4] = [READ_POSITION_HEADER, "if-match", "if-none-match", IF_VERSION_HEADER];
 const NO_DIRECT_READ: &str = "no direct read of this resource has followed the previous 412, and a list, a query or a \
     search does not resolve a conflict here; read and write inside `retry_on_conflict`, in which every read does";
+const UNCOUNTED_READ: &str = "the run has read this resource again, but that counts only for the method, URL and `Http` \
+    handle of the previous 412; read and write inside `retry_on_conflict`, in which every read counts";
 
 /// The headers on which a step's result is based, by origin.
 pub(crate) type Saved = BTreeMap<String, String>;
@@ -477,16 +479,18 @@ impl WriteReads {
     /// Adds the remedy to a conflict whose cause only the client knows.
     pub(crate) fn explain(&self, response: &mut Response<Bytes>) {
         let Positions::Remembered(write) = &self.positions else { return };
-        if response.status() != StatusCode::PRECONDITION_FAILED
-            || !write.lacks_direct_read(&Rejection::parse(response.body()))
-        {
-            return;
-        }
+        let is_stale = response.status() == StatusCode::PRECONDITION_FAILED;
+        let remedy =
+            match write.recurrence.filter(|_| is_stale && !Rejection::parse(response.body()).same_body) {
+                Some(Recurrence::NoDirectRead) => NO_DIRECT_READ,
+                Some(Recurrence::UncountedRead) => UNCOUNTED_READ,
+                None => return,
+            };
         let Ok(serde_json::Value::Object(mut problem)) = serde_json::from_slice(response.body()) else {
             return;
         };
 
-        let detail = problem.get("detail").and_then(|it| it.as_str()).into_iter().chain([NO_DIRECT_READ]);
+        let detail = problem.get("detail").and_then(|it| it.as_str()).into_iter().chain([remedy]);
         let detail = detail.collect::<Vec<_>>().join("; ");
         problem.insert("detail".to_owned(), detail.into());
         *response.body_mut() = serde_json::Value::Object(problem).to_string().into();

@@ -111,6 +111,14 @@ struct Service {
     shown: Ordered<String>,
 }
 
+/// The reason that the reads after a 412 have not resolved its conflict.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Recurrence {
+    NoDirectRead,
+    /// The direct read was for another task, method or URL.
+    UncountedRead,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct PendingWrite {
     origin: String,
@@ -123,19 +131,14 @@ pub(super) struct PendingWrite {
     body: Option<String>,
     /// The latest reads from which that body can have been built.
     seen: Ordered<DirectRead>,
-    /// The resources that the previous 412 of this method and URL has named, and that no direct read has renewed.
-    unrenewed: Vec<String>,
+    /// The reason that its last 412 has followed an earlier one, if that is not a new change.
+    pub(super) recurrence: Option<Recurrence>,
     /// The resources that the task has changed since the read behind that body.
     outdated: Vec<String>,
     is_new_writer: bool,
 }
 
 impl PendingWrite {
-    /// Returns whether a rejection recurs because the task has made no direct read since the last one.
-    pub(super) fn lacks_direct_read(&self, rejection: &Rejection) -> bool {
-        rejection.resources.iter().any(|name| self.unrenewed.contains(name))
-    }
-
     /// Returns whether the write has the ID of its task.
     pub(super) const fn is_by_task(&self) -> bool {
         !self.is_new_writer
@@ -173,6 +176,8 @@ pub(super) struct RememberedReads {
     resources: Ordered<String>,
     /// The PUTs and PATCHes that have got 412, each with the reads from before its first send, and its header.
     stale_bodies: Ordered<(Ordered<DirectRead>, PositionHeader)>,
+    /// The resources that a 412 has named since the last success, each with the position of the next direct read.
+    conflicts: Ordered<Option<String>>,
     restored_writers: BTreeSet<String>,
     has_unknown_reads: bool,
 }
@@ -210,8 +215,11 @@ impl RememberedReads {
         for (name, read) in read.direct.entries() {
             service.shown.push(name, read.position.clone(), MAX_SHOWN);
         }
-        for (name, _) in read.direct.entries() {
+        for (name, read) in read.direct.entries() {
             self.resources.push(&location.url(), name.clone(), MAX_SHOWN);
+            if self.conflicts.get(name) == Some(&None) {
+                self.conflicts.set(name, Some(read.position.clone()));
+            }
         }
     }
 
@@ -234,8 +242,6 @@ impl RememberedReads {
         let Some(service) = self.services.get(&location.origin) else { return write };
 
         let renewed = reader.renewals(&write.target);
-        let awaited = reader.retries.get(&write.target).into_iter().flat_map(Ordered::entries);
-        write.unrenewed = awaited.filter(|(_, read)| read.is_none()).map(|(name, _)| name.clone()).collect();
         if is_put {
             write.outdated = reader.actions.outdated_resources(&write.url, self.resources.get(&write.url));
         }
@@ -314,6 +320,8 @@ impl RememberedReads {
     ) -> bool {
         let Rejection { error, resources, .. } = rejection;
         if error == ErrorCode::StaleVersion.as_str() {
+            write.recurrence = resources.iter().find_map(|name| self.recurrence(reader, write, name));
+            resources.iter().for_each(|name| self.conflicts.push(name, None, MAX_RENEWED));
             reader.await_retry(&write.target, resources);
             if let Some(body) = &write.body {
                 self.stale_bodies.push(body, (write.seen.clone(), write.sent.clone()), MAX_SHOWN);
@@ -329,6 +337,16 @@ impl RememberedReads {
         write.sent.to_string() != before
     }
 
+    fn recurrence(&self, reader: &Reader, write: &PendingWrite, resource: &str) -> Option<Recurrence> {
+        let awaited = reader.retries.get(&write.target).and_then(|named| named.get(resource));
+        let sent = write.sent.direct.get(resource).map(|read| &read.position);
+        match (awaited, self.conflicts.get(resource).and_then(Option::as_ref)) {
+            (Some(None), None) => Some(Recurrence::NoDirectRead),
+            (None | Some(None), Some(reread)) if sent < Some(reread) => Some(Recurrence::UncountedRead),
+            _ => None,
+        }
+    }
+
     pub(super) fn note_success(
         &mut self,
         reader: &mut Reader,
@@ -337,6 +355,7 @@ impl RememberedReads {
         is_replay: bool,
     ) {
         reader.use_up(&write.target);
+        self.conflicts = Ordered::default();
         if let Some(body) = &write.body {
             self.stale_bodies.remove(body);
         }

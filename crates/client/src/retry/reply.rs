@@ -40,6 +40,7 @@ impl Reply {
             .iter()
             .any(|name| response.headers().contains_key(*name));
 
+        let is_unknown = response.headers().get("ringfence-state").is_some_and(|state| state == "unknown");
         let is_problem =
             response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "application/problem+json");
         let code = code_of(response).or_else(|| {
@@ -48,6 +49,8 @@ impl Reply {
 
         match (code.map(|code| code.parse::<ErrorCode>().ok()), response.status().as_u16()) {
             (Some(Some(ErrorCode::StaleVersion)), _) => Self::Stale,
+            // The gateway passes on a guard's response to its own resend.
+            (Some(Some(ErrorCode::Busy)), _) if is_unknown => Self::Lost,
             (Some(Some(ErrorCode::Busy)), _) => Self::Busy,
             (Some(Some(ErrorCode::OperationInProgress)), _) => Self::Lost,
             // A proxy can give up on a request that the service still executes.

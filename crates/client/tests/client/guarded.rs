@@ -233,7 +233,7 @@ async fn a_streamed_body_is_resent_with_the_direct_read_that_its_route_requires(
 async fn a_conflict_that_recurs_without_a_direct_read_names_its_remedy() {
     let list = || response(200, (POSITION, &position(2)), String::new());
     let stale = || rejected(412, "stale_version");
-    let script = [list(), stale(), list(), stale(), direct_read(3), stale()];
+    let script = [list(), stale(), list(), stale(), direct_read(3), stale(), direct_read(4), stale()];
     let service = Service::start(script.map(Some).into()).await;
     let (_lease, mut http) = lease_and_http().await;
 
@@ -242,6 +242,10 @@ async fn a_conflict_that_recurs_without_a_direct_read_names_its_remedy() {
         let response = http.post(&service.url).send().await.unwrap();
         assert_eq!(response.text().await.unwrap().contains("retry_on_conflict"), lacks_direct_read);
     }
+
+    http.get(&service.url).send().await.unwrap();
+    let response = http.post(format!("{}/other", service.url)).send().await.unwrap();
+    assert!(response.text().await.unwrap().contains("counts only for the method, URL"));
 }
 
 #[tokio::test]
