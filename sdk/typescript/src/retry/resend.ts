@@ -68,6 +68,8 @@ async function verdictOf(response: Response, hasLostCopy: boolean): Promise<"kno
 
   const { error } = await problemOf(response);
   if (error === "operation_in_progress") return "resend";
+  // A gateway passes on a guard's `busy` for a copy that it has resent itself.
+  if (error === "busy" && headers.get("Ringfence-State") === "unknown") return "resend";
   if (!error && !isRecorded && LOST_STATUSES.includes(status)) return "resend";
   if (error === "busy" && !hasLostCopy && !isRecorded) markRejected(response);
   if (!hasLostCopy || isRecorded || AFTER_KEY_ERRORS.includes(error ?? "")) return "known";

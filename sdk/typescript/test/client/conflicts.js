@@ -212,6 +212,18 @@ describe("retryOnConflict", () => {
     assert.equal(sent(POSITION).length, 1);
   });
 
+  it("resends after a gateway's `busy` that leaves the outcome unknown", async (t) => {
+    const passedOn = problem(
+      503,
+      "busy",
+      {},
+      { "Ringfence-State": "unknown", "Ringfence-Operation": "op_1" },
+    );
+    const { lease, url, sent } = await setUp(t, passedOn, respond(200, { "Ringfence-Operation": "op_1" }));
+    const response = await lease.retryOnConflict((fetch) => gatewayFetch(fetch, { url })("/doc", PUT));
+    assert.deepEqual([response.status, distinct(sent("ringfence-call"))], [200, [0, 0]]);
+  });
+
   it("names each try to a gateway, where a POST can be a read and a 412 can be final", async (t) => {
     const final = problem(412, "stale_version", {}, { "Ringfence-Conflict": "final" });
     const { lease, url, requests } = await setUp(
