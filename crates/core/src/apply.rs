@@ -15,7 +15,8 @@ impl State {
     /// Applies a log entry.
     ///
     /// Log time advances and due deadlines are processed before the request is evaluated. A rejected request
-    /// has no other effect, except that a rejected gateway write leaves its queue and records the reason.
+    /// has no other effect, except that a rejected gateway write leaves its queue and records the reason, and that a
+    /// freeze pauses the run whose operation it rejects.
     pub fn apply(&mut self, command: Command) -> Outcome {
         let mut apply = ApplyContext::at(command.wall);
 
@@ -155,7 +156,9 @@ impl State {
             RequestKind::Unfreeze(request) => {
                 Ok(self.unfreeze(context.subject.tenant()?, request.number, apply))
             }
-            RequestKind::Operation(request) => self.apply_operation_request(&context, *request, apply),
+            RequestKind::Operation(request) => self
+                .apply_operation_request(&context, *request, apply)
+                .inspect_err(|refusal| self.pause_rejected_run(&context.subject, refusal)),
             RequestKind::Gateway(request) => self.apply_gateway_request(&context, *request, apply),
             RequestKind::Job(request) => self.apply_job_request(&context, *request, apply),
             RequestKind::Receipt(receipt) => {

@@ -170,7 +170,7 @@ impl State {
             }
         }
 
-        self.freezes.resume(run);
+        self.freezes.remove_run(run);
         self.cancel_admission(run, apply);
         self.operations.end_run(run);
         self.gateway.end_run(&tenant, run);

@@ -5,7 +5,7 @@
 //! matter: at a renewal, when one of them is due, and at the end of the freeze. They never move back, because a holder
 //! relies on its deadline.
 use super::written;
-use crate::{state::State, time::Timer};
+use crate::{access::Subject, outcome::Refusal, state::State, time::Timer};
 use alloc::vec::Vec;
 use ringfence_protocol::{LeaseId, RunId, Tenant};
 
@@ -28,7 +28,8 @@ impl State {
         for &run in &runs {
             let Some(record) = self.lessor.run(run) else { continue };
             waiters.extend(record.waiting.iter().filter_map(|id| Some((self.lessor.waiter(*id)?.seq, *id))));
-            if self.freezes.of_tenant(tenant).is_some()
+            if self.freezes.retain_rejections(tenant, run)
+                || self.freezes.of_tenant(tenant).is_some()
                 || record.leases.iter().any(|lease| self.freeze_of_lease(*lease).is_some())
             {
                 self.pause_run(run);
@@ -67,6 +68,20 @@ impl State {
                 .any(|it| is_paused(it.lease))
         {
             self.pause_run(waiter.run);
+        }
+    }
+
+    /// Pauses a run whose operation the freeze of a scope has rejected.
+    ///
+    /// A run-once function claims its operation before it asks for a lease, so nothing else shows that the run waits.
+    /// The client then only reads the freezes, so the pause must also outlast the changes of other freezes.
+    pub(crate) fn pause_rejected_run(&mut self, subject: &Subject, refusal: &Refusal) {
+        if self.features().pauses_rejected_runs()
+            && let Refusal::Frozen(freeze) = refusal
+            && let Some((run, scope)) = subject.run.zip(freeze.scope.as_ref())
+        {
+            self.freezes.note_rejection(run, scope);
+            self.pause_run(run);
         }
     }
 

@@ -21,6 +21,8 @@ pub(crate) struct Freezes {
     paused_runs: OrdMap<RunId, u64>,
     /// The freezes of gateway calls alone, oldest first. No list is empty.
     gateway_only: OrdMap<Tenant, Vec<GatewayOnlyFreeze>>,
+    /// The paused runs that wait for the freeze of a scope, because it has rejected one of their operations.
+    rejected_runs: OrdMap<RunId, Vec<Scope>>,
 }
 
 /// The reason, the principal and the time of a new freeze.
@@ -43,6 +45,7 @@ stored_tables! {
         tenants: OrdMap<Tenant, TenantFreezes>,
         paused_runs: OrdMap<RunId, u64>,
         gateway_only: OrdMap<Tenant, Vec<GatewayOnlyFreeze>>,
+        rejected_runs: OrdMap<RunId, Vec<Scope>>,
     }
     derived {}
 }
@@ -128,7 +131,35 @@ impl Freezes {
         self.paused_runs.remove(&run);
     }
 
+    pub(crate) fn remove_run(&mut self, run: RunId) {
+        self.paused_runs.remove(&run);
+        self.rejected_runs.remove(&run);
+    }
+
+    pub(crate) fn note_rejection(&mut self, run: RunId, scope: &Scope) {
+        let scopes = self.rejected_runs.get_or_default(&run);
+        if !scopes.contains(scope) {
+            scopes.push(scope.clone());
+        }
+    }
+
+    /// Drops a run's rejections for the scopes that are no longer frozen. Returns whether any remains.
+    pub(crate) fn retain_rejections(&mut self, tenant: &Tenant, run: RunId) -> bool {
+        let Some(mut scopes) = self.rejected_runs.remove(&run) else { return false };
+        scopes.retain(|scope| self.of(tenant).iter().any(|freeze| freeze.scope.as_ref() == Some(scope)));
+        if scopes.is_empty() {
+            return false;
+        }
+        self.rejected_runs.insert(run, scopes);
+        true
+    }
+
     pub(crate) fn check_invariants(&self, lessor: &Lessor) -> Result<(), String> {
+        for (run, _) in &self.rejected_runs {
+            if self.postponed_until_ms(*run).is_none() {
+                return Err(format!("{run} waits for the end of a freeze, but is not paused"));
+            }
+        }
         for (run, _) in &self.paused_runs {
             let is_frozen = lessor.run(*run).is_some_and(|record| !self.of(&record.tenant).is_empty());
             if !(is_frozen && lessor.is_active(*run)) {

@@ -9,14 +9,26 @@ export function isFreeze(error: unknown): error is Forbidden {
   return error instanceof Forbidden && error.problem?.field === "freeze";
 }
 
-/** Returns the reason for the freeze during which a grant was signed. */
-export function freezeOf(grant: string | null | undefined): string | undefined {
+interface FreezeClaims {
+  frozen?: string;
+  last_freeze?: number;
+}
+
+function claimsOf(grant: string | null | undefined): FreezeClaims | undefined {
   try {
-    const claims = Buffer.from(grant?.split(".")[1] ?? "", "base64url").toString();
-    return (JSON.parse(claims) as { frozen?: string }).frozen;
+    return JSON.parse(Buffer.from(grant?.split(".")[1] ?? "", "base64url").toString()) as FreezeClaims;
   } catch {
     return undefined;
   }
+}
+
+/** Returns the reason for the freeze during which a grant was signed. */
+export function freezeOf(grant: string | null | undefined): string | undefined {
+  return claimsOf(grant)?.frozen;
+}
+
+export function hasFreezeBetween(earlierGrant: string | null, laterGrant: string): boolean {
+  return claimsOf(earlierGrant)?.last_freeze !== claimsOf(laterGrant)?.last_freeze;
 }
 
 /** Waits for the end of the freeze that `error` names. It polls with a read, because the audit journal records each rejection. */

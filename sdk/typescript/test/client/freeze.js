@@ -72,6 +72,19 @@ describe("a freeze", () => {
     assert.deepEqual([asked, work.mock.callCount()], [[asked[0], asked[0]], 1]);
   });
 
+  it("keeps a run that waits in `once` beyond its lifetime", async () => {
+    const options = slotOn();
+    await setFreeze(true, options.resource);
+    const run = await client.run("waits", { lifetimeMs: 3000 });
+    const called = run.once(options, () => "done")();
+    const later = await client.run("idle", { lifetimeMs: 4000 });
+    await until("a later run has expired", async () => (await client.getRun(later.id)).state === "expired");
+
+    await setFreeze(false, options.resource);
+    assert.equal(await called, "done");
+    await run.end();
+  });
+
   it("keeps a job and a run-once function in the queue beyond their waits", async (t) => {
     const [scope, work] = [newScope(), mock.fn()];
     const first = await (await newRun(t)).lease(scope);

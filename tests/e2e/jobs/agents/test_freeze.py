@@ -25,7 +25,7 @@ class Freeze:
 
     def begin_at_guard(self):
         """Begin the freeze, and wait until the product's guard rejects the grants from before it."""
-        probe = f"{self._row.id}-probe"
+        probe = f"{self._row.id}-probe-{len(self._scopes)}"
         grant = self._cluster.run().acquire(f"product/{probe}", ttl_ms=60_000)["grant"]
         self._scopes.append(f"product/{probe}")
         self.set(True)
@@ -42,6 +42,13 @@ class Freeze:
             return "frozen" in response.text
 
         wait_until("the guard has the freeze", is_frozen, 10)
+
+    def meet_write(self, handle):
+        """A fault, with which a freeze begins while a write is on its way, and ends after its rejection."""
+        self.begin_at_guard()
+        reply = handle()
+        self.set(False)
+        return reply
 
 
 @pytest.fixture
@@ -86,6 +93,27 @@ def test_a_step_waits_and_then_writes(take, shop, stock, catalog, freeze_of, war
     freeze.set(False)
     assert not result.result().error, result.result().text
     assert row.price == 90 and history(shop, order) == [("save", "done")]
+
+
+def test_a_write_that_meets_four_freezes_finishes(take, shop, stock, freeze_of):
+    order = Order(shop, "product/{}")
+    row = Product(stock, order, "guard")
+    row.fail(*[freeze_of(row).meet_write] * 4)
+    result = take(order).send("unwrapped", body=step("save", row.get(), row.post(90)))
+    assert not result.error, result.text
+    assert (row.price, stock.faults[row.id], history(shop, order)) == (90, [], [("save", "done")])
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+def test_a_rust_write_that_meets_four_freezes_finishes(shop, stock, freeze_of, is_job):
+    row = Product(stock, Order(shop), "guard")
+    row.fail(*[freeze_of(row).meet_write] * 4)
+    scope = f"product/{row.id}"
+    holding = ("job", shop.client.assign_job(f"rust-{row.id}", scope)) if is_job else ("lease", scope)
+    with rust(shop, *holding) as send:
+        send({"step": "read", "requests": [row.get()]} if is_job else row.get())
+        result = send({"step": "save", "requests": [row.post(90)]} if is_job else row.post(90))
+    assert (result, row.price, stock.faults[row.id]) == ("done" if is_job else SAVED, 90, [])
 
 
 def test_a_voided_approval_is_requested_again_under_its_key(take, shop, catalog, freeze_of, warnings):

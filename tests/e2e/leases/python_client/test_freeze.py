@@ -70,6 +70,21 @@ def test_a_new_lease_job_or_step_starts_after_the_freeze(client, run, set_freeze
     assert sorted(started) == ["block", "block", "step"]
 
 
+def test_a_run_that_waits_in_once_outlasts_its_lifetime(client, tenant, set_freeze, pool):
+    set_freeze(True)
+    with client.run("waits", lifetime=3) as run:
+        result = pool.submit(run.once(SCOPE, "edit", slot="frozen")(lambda: "done"))
+        later = tenant.orchestrator.call(
+            "POST", "/v1/runs", {"name": "idle", "lifetime_ms": 4000}, key="idle"
+        )
+        path = f"/v1/runs/{later['id']}"
+        wait_until("a later run has expired", lambda: tenant.admin.call("GET", path)["state"] == "expired")
+        assert not result.done(), result.result()
+
+        set_freeze(False)
+        assert result.result(10) == "done"
+
+
 @pytest.mark.anyio
 async def test_a_lease_whose_wait_is_cancelled_is_released(cluster, tenant, set_freeze, caplog):
     set_freeze(True)

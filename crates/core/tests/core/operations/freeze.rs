@@ -1,7 +1,7 @@
 //! Operations and their approvals during a freeze.
 use super::{HOUR, Stage, deploy, operation_spec};
 use crate::world::World;
-use ringfence_core::{Actor, FreezeRequest, Refusal, Request, RequestKind, level};
+use ringfence_core::{Actor, FreezeRequest, Refusal, Request, RequestKind, State, level};
 use ringfence_protocol::{
     OperationState::{AwaitingApproval, Canceled, Running},
     api::Operation,
@@ -15,11 +15,12 @@ fn stage() -> Stage {
 }
 
 fn set_freeze(stage: &mut Stage, frozen: bool) {
-    let request = FreezeRequest {
-        frozen,
-        reason: "incident".parse().unwrap(),
-        scopes: vec!["release/prod-eu".parse().unwrap()],
-    };
+    set_freeze_of(stage, "release/prod-eu", frozen);
+}
+
+fn set_freeze_of(stage: &mut Stage, scope: &str, frozen: bool) {
+    let request =
+        FreezeRequest { frozen, reason: "incident".parse().unwrap(), scopes: vec![scope.parse().unwrap()] };
     stage.world.ask(stage.admin, None, RequestKind::Freeze(Box::new(request))).reply.unwrap();
     stage.world.state.check_invariants().unwrap();
 }
@@ -56,6 +57,43 @@ fn a_freeze_delays_claims_and_starts_but_not_replays() {
 
     set_freeze(&mut stage, false);
     assert_eq!(stage.start(run, queued.id).unwrap().state, Running);
+}
+
+#[test]
+fn a_run_whose_claim_is_frozen_keeps_its_lifetime_until_that_freeze_ends() {
+    let mut stage = stage();
+    let [waiting, idle] = [(); 2].map(|()| Actor::Run(stage.world.create_run(stage.planner, 60_000)));
+    set_freeze(&mut stage, true);
+    assert!(is_frozen(&stage.claim(waiting, "k", deploy("a"))));
+
+    for frozen in [true, false] {
+        set_freeze_of(&mut stage, "elsewhere", frozen);
+        stage.world.state = State::from_bytes(&stage.world.state.to_bytes()).unwrap();
+        stage.world.tick(HOUR);
+    }
+    assert_eq!(stage.world.state.subject(&idle), Err(Refusal::CredentialExpired));
+
+    set_freeze(&mut stage, false);
+    stage.world.tick(59_000);
+    stage.claim(waiting, "k", deploy("a")).unwrap();
+
+    // A later freeze has not rejected anything.
+    set_freeze(&mut stage, true);
+    stage.world.tick(3000);
+    assert_eq!(stage.world.state.subject(&waiting), Err(Refusal::CredentialExpired));
+}
+
+#[test]
+fn at_the_earlier_level_a_frozen_claim_pauses_no_run() {
+    let mut world = World::new();
+    world.apply(Request::RaiseLevel(level::HANDOFF)).reply.unwrap();
+    let mut stage = Stage::in_world(world);
+    let run = Actor::Run(stage.world.create_run(stage.planner, 60_000));
+    set_freeze(&mut stage, true);
+    assert!(is_frozen(&stage.claim(run, "k", deploy("a"))));
+
+    stage.world.tick(HOUR);
+    assert_eq!(stage.world.state.subject(&run), Err(Refusal::CredentialExpired));
 }
 
 #[test]
