@@ -99,8 +99,8 @@ impl State {
 
     /// Returns the error for a wait that ended without a lease.
     ///
-    /// The state stores no error, so that of a rejected wait is derived again. If its cause has disappeared meanwhile,
-    /// the client gets a conflict, after which it can ask again.
+    /// The state stores no error, so that of a rejected wait is derived again. If the policy no longer forbids it, the
+    /// client gets a conflict, after which it can ask again.
     #[must_use]
     pub fn wait_refusal(&self, lease: LeaseId) -> Option<Refusal> {
         let WaitRecord { waiter, why, position } = self.lessor.ended_wait(lease)?;
@@ -118,9 +118,11 @@ impl State {
                 .check_lease_policy(&waiter.tenant, &waiter.to_request(lease), self.features())
                 .err(),
             WaitEnd::Deadlock => self.lessor.check_self_overlap(request).err().or_else(|| {
-                self.lessor
-                    .find_cycle(LeaseRequestRef { seq: None, ..request }, self.lessor.search_budget())
-                    .map(Refusal::Deadlock)
+                // The cycle can be too large for this search, or have dissolved. After any other error, the client
+                // would keep its leases and close it again.
+                let arriving = LeaseRequestRef { seq: None, ..request };
+                let cycle = self.lessor.find_cycle(arriving, self.lessor.search_budget());
+                Some(Refusal::Deadlock(cycle.unwrap_or_default()))
             }),
         };
         Some(refusal.unwrap_or_else(|| self.lessor.conflicts_of(request, Some(*position), self.log_ms)))

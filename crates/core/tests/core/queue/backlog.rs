@@ -118,4 +118,8 @@ fn short_cycle_is_found_at_once_and_a_long_one_by_the_leader() {
         victims.extend(left(&stage.world.apply(Request::Deadlocks(report)).events));
     }
     assert_eq!(victims, [(closing, WaitEnd::Deadlock)]);
+
+    // The cycle is too long to list, but its client must still learn that asking again cannot help.
+    let problem = ringfence_messages::problem(stage.world.state.wait_refusal(closing).unwrap());
+    assert_eq!((problem.error, problem.cycle), (ringfence_protocol::ErrorCode::Deadlock, None));
 }

@@ -80,6 +80,10 @@ fn a_cycle_that_break_glass_closes_rejects_the_other_run() {
     assert_eq!(left(&events), [(other, WaitEnd::Deadlock)]);
     assert_eq!(stage.world.state.wait_refusal(other).unwrap().code(), ErrorCode::Deadlock);
     assert_eq!(stage.state(emergency), LeaseState::Waiting);
+
+    // The error does not depend on the time at which the client polls.
+    stage.release(2, emergency);
+    assert_eq!(stage.world.state.wait_refusal(other).unwrap().code(), ErrorCode::Deadlock);
 }
 
 #[test]
