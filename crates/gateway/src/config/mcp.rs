@@ -41,8 +41,8 @@ pub(crate) struct Mcp {
     /// Gives each run its own session, or its own copy of the program. Set `false` only if the server keeps no state for
     /// its client, such as a selected project. Default: `true`.
     per_run: Option<bool>,
-    /// Maximum number of those at each replica: 1 to 100,000. The calls of further runs get `busy`. Default: 10,000
-    /// sessions, or 32 programs.
+    /// Maximum number of those at each replica: 1 to 100,000. For a further run, the longest-idle program is stopped.
+    /// Without one, its calls get `busy`. Default: 10,000 sessions, or 32 programs.
     max_sessions: Option<usize>,
     /// Time in which the server must start and list its tools: 1,000 to 600,000. Default: 30,000.
     start_timeout_ms: Option<u64>,

@@ -149,6 +149,7 @@ impl Toolbox<'_> {
             .dispatch(route, arguments, host, &link)
             .await
             .unwrap_or_else(|problem| (notices::of_problem(&problem), None));
+        mcp.note_use(self.run);
         match reply.as_notice() {
             // This notice would advise the same call again, which would then miss the run's state.
             Some((ErrorCode::Busy | ErrorCode::NotFound | ErrorCode::ApprovalPending, _))

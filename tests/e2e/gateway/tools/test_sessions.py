@@ -11,7 +11,7 @@ from harness.selection import first_in_ci
 
 from .hosts import OK, code, text
 from .mock_server import Step
-from .support import STDIO, UNKNOWN, is_alive, tool_table
+from .support import HOLD, STDIO, UNKNOWN, is_alive, tool_table
 
 
 def is_lost(response):
@@ -117,17 +117,39 @@ def test_a_runs_child_outlasts_a_reload(make_site):
     assert code(host.call("unlisted", path="a")) == OK and len(set(site.server.sessions)) == 1
 
 
-def test_a_run_over_the_limit_is_rejected_until_another_ends(make_site):
+def test_a_run_over_the_limit_replaces_the_longest_idle_child(make_site):
     site = make_site(STDIO, "mcp.max_sessions = 2")
     (first, second, third), server = (site.raw() for _ in range(3)), site.server
-    assert code(first.call("write", path="a")) == code(second.call("write", path="b")) == OK
-    rejected = third.call("write", path="c", slot="s")
+    assert [code(host.call("write", path=str(id(host)))) for host in (first, second, first, third)] == [
+        OK
+    ] * 4
+    kept, stopped, _, newest = server.sessions
+    wait_until("the idle child has ended", lambda: not is_alive(stopped))
+
+    # A listing needs no child of the run.
+    assert second.tools() and code(first.call("write", path="a")) == OK
+    assert server.sessions[-1] == kept and is_alive(newest)
+    assert_told_once(site, second)
+    assert is_alive(kept)
+
+
+def test_a_child_with_a_call_in_progress_is_not_replaced(make_site, background):
+    site = make_site(STDIO, "mcp.max_sessions = 1")
+    site.server.script(HOLD)
+    held, other = background.submit(site.raw().call, "write", path="a"), site.raw()
+    site.server.wait_for()
+    rejected = other.call("write", path="b")
     assert code(rejected) == "busy" and "mcp.max_sessions" in text(rejected)
-    assert third.tools() and len(server.calls) == 2
+
+    site.server.release()
+    assert code(held.result()) == code(other.call("write", path="b")) == OK
+
+
+def test_the_child_of_an_ended_run_is_stopped(make_site):
+    site = make_site(STDIO)
+    assert code(site.raw().call("write", path="a")) == OK
     site.end(site.runs[0])
-    wait_until("the session has ended", lambda: not is_alive(server.sessions[0]))
-    wait_until("the run gets a session", lambda: code(third.call("write", path="c", slot="s")) == OK)
-    assert code(second.call("write", path="b")) == OK and len(set(server.sessions)) == 3
+    wait_until("the child has ended", lambda: not is_alive(site.server.sessions[0]))
 
 
 def test_no_child_of_a_run_outlives_the_gateway(make_site, make_mock):

@@ -41,6 +41,30 @@ struct Slot {
     credential: String,
     server: Mutex<Option<Arc<Server>>>,
     record: tokio::sync::Mutex<Record>,
+    /// The end of the run's latest call.
+    used_at: Mutex<Instant>,
+}
+
+impl Slot {
+    fn new(credential: &str) -> Arc<Self> {
+        Arc::new(Self {
+            credential: credential.to_owned(),
+            server: Mutex::default(),
+            record: tokio::sync::Mutex::default(),
+            used_at: Mutex::new(Instant::now()),
+        })
+    }
+
+    /// A request holds the slot until it has the server, and that until it ends. So while the table of slots is locked,
+    /// an idle slot stays idle.
+    fn is_idle(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) == 1
+            && locked(&self.server).as_ref().is_none_or(|server| Arc::strong_count(server) == 1)
+    }
+
+    fn is_running(&self) -> bool {
+        locked(&self.server).as_ref().is_some_and(|server| server.is_running())
+    }
 }
 
 /// The sessions of one upstream. They outlive a reload.
@@ -76,13 +100,7 @@ impl Mcp {
     async fn slot(&self, user: User<'_>, limit: usize) -> Result<Arc<Slot>, Problem> {
         let find = || {
             let mut slots = locked(&self.runs.slots);
-            let new = || {
-                Arc::new(Slot {
-                    credential: user.cluster.credential.to_owned(),
-                    server: Mutex::default(),
-                    record: tokio::sync::Mutex::default(),
-                })
-            };
+            let new = || Slot::new(user.cluster.credential);
             (slots.len() < limit || slots.contains_key(&user.run))
                 .then(|| Arc::clone(slots.entry(user.run).or_insert_with(new)))
         };
@@ -90,7 +108,59 @@ impl Mcp {
             return Ok(slot);
         }
         self.sweep(user.cluster.client, Duration::ZERO).await;
-        find().ok_or_else(|| unavailable(format!("the server `{}` has the sessions of {limit} other runs (`mcp.max_sessions`); wait until one of them has ended", self.name)))
+        if let Some(slot) = find() {
+            return Ok(slot);
+        }
+
+        let (name, setting) = (&self.name, "`mcp.max_sessions`");
+        if !self.is_program() {
+            return Err(unavailable(format!(
+                "the server `{name}` has the sessions of {limit} other runs ({setting}); wait until one of them has ended"
+            )));
+        }
+        self.replace_idle_program(user).await.ok_or_else(|| {
+            unavailable(format!(
+                "all {limit} programs of the server `{name}` ({setting}) have a call in progress; wait until one of \
+                 those has ended"
+            ))
+        })
+    }
+
+    /// Stops the program that has been idle for the longest time, and returns a new slot in place of its own.
+    ///
+    /// A named run outlives its chat by hours. If it does return, the cluster still has the description of its session,
+    /// so its next call reports the loss.
+    async fn replace_idle_program(&self, user: User<'_>) -> Option<Arc<Slot>> {
+        let (slot, run, server) = {
+            let mut slots = locked(&self.runs.slots);
+            // A parallel call of this run may have been first.
+            if let Some(slot) = slots.get(&user.run) {
+                return Some(Arc::clone(slot));
+            }
+
+            // A run whose program is gone has nothing to lose.
+            let idle = slots.iter().filter(|(_, slot)| slot.is_idle());
+            let run = *idle.min_by_key(|(_, slot)| (slot.is_running(), *locked(&slot.used_at)))?.0;
+            let replaced = slots.remove(&run)?;
+            let server = locked(&replaced.server).take();
+
+            let slot = Slot::new(user.cluster.credential);
+            slots.insert(user.run, Arc::clone(&slot));
+            (slot, run, server)
+        };
+
+        if let Some(server) = server {
+            tracing::info!(upstream = self.name, %run, "stopping the longest-idle program: `mcp.max_sessions` is reached");
+            server.close().await;
+        }
+        Some(slot)
+    }
+
+    /// Notes that a call of a run has ended.
+    pub(crate) fn note_use(&self, run: RunId) {
+        if let Some(slot) = locked(&self.runs.slots).get(&run) {
+            *locked(&slot.used_at) = Instant::now();
+        }
     }
 
     /// Returns the limit of sessions, if this run needs one of its own.
@@ -195,8 +265,11 @@ impl Mcp {
             let limit = self.own_limit(user).await.ok()??;
             let known = locked(&self.runs.slots).get(&user.run).cloned();
             // A call in progress may be about to store its session.
-            if let Some(slot) = known {
+            if let Some(slot) = &known {
                 drop(slot.record.lock().await);
+            } else if self.is_program() {
+                // This replica has no program of the run, and a listing must not stop that of another.
+                return None;
             }
             let stored = self.swap(user, None, None).await;
             let (stored, slot) = (stored.ok()??, self.slot(user, limit).await.ok()?);
@@ -246,11 +319,13 @@ impl Mcp {
 
     /// Ends the sessions of the runs that have ended, with a pause after each request to the cluster.
     pub(crate) async fn sweep(&self, client: &Client, pause: Duration) {
-        let slots = locked(&self.runs.slots).clone();
-        for (run, slot) in slots {
-            if (Cluster { client, credential: &slot.credential }).has_run_ended().await {
-                locked(&self.runs.slots).remove(&run);
-                let server = locked(&slot.server).take();
+        // A slot that this loop held would count as in use.
+        let runs: Vec<_> =
+            locked(&self.runs.slots).iter().map(|(run, slot)| (*run, slot.credential.clone())).collect();
+        for (run, credential) in runs {
+            if (Cluster { client, credential: &credential }).has_run_ended().await {
+                let slot = locked(&self.runs.slots).remove(&run);
+                let server = slot.and_then(|slot| locked(&slot.server).take());
                 if let Some(server) = server {
                     server.close().await;
                 }
