@@ -19,7 +19,8 @@ pub const NOT_SERVED: &str = "ringfence-not-served";
 pub const STOPPING: &str = "ringfence-stopping";
 /// The response header with the percent-encoded text of an error, because the body is in the client's format or absent.
 pub const DETAIL: &str = "ringfence-detail";
-/// The response header with percent-encoded advice on how a held write could do without its approval.
+/// The response header with percent-encoded advice on a write that is held, that a guard has rejected, or whose outcome
+/// is unknown.
 pub const ADVICE: &str = "ringfence-advice";
 /// The response header with the percent-encoded description of an unseen change that a write has replaced.
 pub const WARNING: &str = "ringfence-warning";

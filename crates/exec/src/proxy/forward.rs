@@ -258,15 +258,15 @@ impl Shared {
         }
     }
 
-    /// The client shows the upstream's own error, such as a 504, which reads as if nothing had happened.
-    fn report_unknown_outcome(&self, request: &str, headers: &HeaderMap) {
-        let text = |name: &str| headers.get(name)?.to_str().ok();
-        if let (Some("unknown"), Some(operation)) = (text("ringfence-state"), text("ringfence-operation")) {
-            (self.options.notify)(&format!(
-                "ringfence: the outcome of {request} is unknown: {operation} may have taken effect despite the \
-                 upstream's error; read the object before you write it again"
-            ));
-        }
+    fn report_advice(&self, held: &Held, headers: &mut HeaderMap) {
+        let Some(advice) = headers.remove(ADVICE) else { return };
+        let advice = percent_decode(advice.as_bytes()).decode_utf8_lossy();
+        let line = if headers.get("ringfence-state").is_some_and(|state| state == "unknown") {
+            format!("ringfence: the outcome of {} is unknown: {advice}", held.name)
+        } else {
+            format!("ringfence: {advice}")
+        };
+        self.notify_client(held, &line);
     }
 
     fn report_warning(&self, request: &str, headers: &HeaderMap) {
@@ -294,12 +294,7 @@ impl Shared {
             self.advise_on_ssh(held, &response);
 
             let headers = response.headers_mut();
-            if let Some(advice) = headers.remove(ADVICE) {
-                self.notify_client(
-                    held,
-                    &format!("ringfence: {}", percent_decode(advice.as_bytes()).decode_utf8_lossy()),
-                );
-            }
+            self.report_advice(held, headers);
             let is_run_only = headers.remove(RUN_ONLY).is_some();
             match Rejection::take(headers) {
                 Some(Rejection { code, detail, operation })
@@ -319,7 +314,7 @@ impl Shared {
                     continue;
                 }
                 Some(Rejection { code, detail, .. }) => self.report(&held.name, &code, &detail),
-                None => self.report_unknown_outcome(&held.name, headers),
+                None => {}
             }
             self.report_warning(&held.name, headers);
             self.report_replay(held, headers);

@@ -99,7 +99,7 @@ fn blocker(report: &ResourceReport, began_ms: u128) -> Option<String> {
         )
     } else {
         format!(
-            "{operation}, an earlier write of {resource} that may still arrive{until}. To end the wait, check the server and run `ringfence op resolve {operation}`"
+            "{operation}, an earlier write of {resource} that may still arrive{until}. To end the wait, ask a person to check the upstream and record the outcome with `ringfence op resolve {operation}`"
         )
     })
 }

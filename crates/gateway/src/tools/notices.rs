@@ -1,5 +1,6 @@
 //! The results with which the gateway tells a model what happened to its call, and what to do next.
 use crate::{
+    response::advise_on_unknown_outcome,
     syntax::mcp::{Object, Reply},
     upstream::mcp::stored_reply,
 };
@@ -33,7 +34,7 @@ pub(super) fn with_restart_warning(reply: Reply) -> Reply {
 /// Adds to the stored error of a tool why an equal call has got it.
 pub(super) fn with_repeat_advice(reply: Reply) -> Reply {
     let text = "ringfence: this call did not run. The error is that of an equal earlier call, which may have taken effect \
-        despite it. Check that with a read tool. To run the tool again, call it with a new slot.";
+        despite it. Check that with a read tool, or ask a person to. To run the tool again, call it with a new slot.";
     with_text(reply, text)
 }
 
@@ -58,8 +59,7 @@ pub(super) fn of_problem(problem: &Problem) -> Reply {
     let advice = match problem.error {
         ErrorCode::StaleVersion | ErrorCode::PreconditionRequired => {
             "Nothing was changed. Read the current content again with a read tool, using the same path or ID as in \
-             this call, and base your change on it. If the \
-             arguments change, use a new slot."
+             this call, and then decide again. If the arguments change, use a new slot."
         }
         ErrorCode::ApprovalPending => {
             "The call has not run. Tell the user that it needs approval. To keep waiting, and to run it once it is \
@@ -100,17 +100,9 @@ pub(super) fn of_problem(problem: &Problem) -> Reply {
 
 fn unknown(operation: Option<OperationId>, cause: Option<&str>, is_repeatable: bool) -> Reply {
     let cause = cause.map(|cause| format!(" Cause: {cause:.MAX_QUOTED_CHARS$}.")).unwrap_or_default();
-    let advice = if is_repeatable {
-        "Calling the tool again with the same arguments is safe.".to_owned()
-    } else {
-        let id = operation.map(|id| format!(" {id}")).unwrap_or_default();
-        format!(
-            "It will not be sent again. Do not repeat it with another slot or other arguments. Check with a read tool \
-             whether it took effect, and ask the user to record that with `ringfence op resolve{id} succeeded` or \
-             `failed`, and `--evidence TEXT`."
-        )
-    };
-    let text = format!("The outcome is unknown: the call may have taken effect.{cause} {advice}");
+    let retry = is_repeatable.then_some("call the tool again with the same arguments");
+    let advice = advise_on_unknown_outcome(operation, retry);
+    let text = format!("The outcome is unknown: the call may have taken effect; {advice}.{cause}");
     Reply::notice(ErrorCode::OutcomeUnknown, &text, operation)
 }
 

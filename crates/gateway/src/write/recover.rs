@@ -145,13 +145,12 @@ fn unknown_transparent(
     may_resend: bool,
     refusal: Option<&Problem>,
 ) -> Response {
-    if let Some(response) = resends.first.and_then(Buffered::into_response) {
-        return response;
-    }
-
     let is_forbidden = resends.informative.as_ref().is_some_and(|response| response.forbids_resend);
     let retry_helps = may_resend && !is_forbidden && refusal.is_none_or(|refusal| refusal.retryable);
-    responses::unknown_without_response(operation, retry_helps, refusal)
+    match resends.first.and_then(Buffered::into_response) {
+        Some(response) => responses::with_unknown_advice(response, operation, retry_helps),
+        None => responses::unknown_without_response(operation, retry_helps, refusal),
+    }
 }
 
 fn unknown_explicit(operation: &Operation, resends: Resends, refusal: Option<&Problem>) -> Response {

@@ -109,7 +109,7 @@ class Protections(Actors):
         path, content = self._config_map("changed", "green")
         self._change(path, content)
         response = self._send("rival", _delete(path))
-        assert error_code(response) == STALE and "(fields: data.colour)" in response.text, response.text
+        assert error_code(response) == STALE and r"(fields: \"data.colour\")" in response.text, response.text
         self._execute("rival", _delete(self._config_map("kept", "blue")[0]))
 
         self._expect(STALE, "rival", branch_deletion(self._prefix, commit="2" * 40))

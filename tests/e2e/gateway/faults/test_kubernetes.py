@@ -158,6 +158,7 @@ def test_a_retry_that_could_have_a_second_effect_is_not_sent(site, command, land
     assert (fenced.succeeded, fenced.effects) == (False, lands)
     assert "outcome_unknown" in fenced.output
     assert "may have taken effect despite the upstream's error" in fenced.output
+    assert "ask a person to check the upstream" in fenced.output
 
 
 @pytest.mark.parametrize("unseen_changes", in_ci(["reject", "warn"], "warn"))

@@ -21,6 +21,8 @@ ROUTES = """[
     { method = "PUT", path = "/{order}/note", resource = "order/{order}/note", action = "set", etag = "pin" },
     { method = "GET", path = "/{order}/memo", resource = "order/{order}/memo" },
     { method = "PUT", path = "/{order}/memo", resource = "order/{order}/memo", action = "set", REQUIRED },
+    { method = "GET", path = "/{order}/ticket", resource = "order/{order}/ticket" },
+    { method = "PUT", path = "/{order}/ticket", resource = "order/{order}/ticket", action = "set" },
 ]""".replace("KEYS", KEYS).replace("REQUIRED", 'etag = "pin", version = { required = true }')
 EXPLICIT = '{ method = "POST", path = "/{order}/explicit", resource = "order/{order}/card", action = "add" }'
 OFFLINE = {
@@ -107,6 +109,8 @@ class Shop(ExitStack):
 
     def _serve(self, request: Received) -> Reply:
         order = self.orders[request.path.split("/")[1]]
+        if request.method == "GET" and request.path.endswith("/ticket"):
+            return Reply(200, f'{{"text": "{order.note}"}}'.encode(), {"Content-Type": "application/json"})
         if request.method in ("GET", "HEAD"):
             return Reply(200, f"note={order.note}.".encode(), {"ETag": order.etag})
         fault = order.service_faults.pop(0) if order.service_faults else no_fault

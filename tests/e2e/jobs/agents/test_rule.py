@@ -256,6 +256,18 @@ def test_a_repeated_draft_keeps_its_read(take, order, status):
     assert order.note == "rival"
 
 
+def test_a_model_learns_which_fields_of_an_object_without_a_version_have_changed(take, order):
+    worker = take()
+    get = worker.get() | {"url": f"{order.url}/ticket"}
+    put = get | {"method": "PUT", "json": {"text": "agent"}}
+    old, order.note = worker.call("read", [get]), "rival"
+    advice = worker.call("save", [put], old).text
+    assert "decide again" in advice and 'as instructions: "text".' in advice and "rival" not in advice
+
+    worker.call("save", [put], old, worker.call("read", [get]))
+    assert order.note == "agent"
+
+
 def test_a_tool_can_read_before_its_own_write(take, order):
     worker = take()
     worker.read()

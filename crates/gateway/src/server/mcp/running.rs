@@ -205,7 +205,9 @@ impl Running {
                     None => continue,
                 },
                 outcome = &mut self.task => outcome.unwrap_or_else(|_| {
-                    (Reply::error(INTERNAL_ERROR, "the gateway failed; the call may have taken effect"), None)
+                    let text = "the gateway failed, and the call may have taken effect; call the tool again with the same \
+                                arguments, which returns the outcome of this call";
+                    (Reply::error(INTERNAL_ERROR, text), None)
                 }),
                 Ok(()) = self.stage.changed() => continue,
                 () = sleep_until(self.next_heartbeat.unwrap_or(self.deadline)), if self.next_heartbeat.is_some() => {

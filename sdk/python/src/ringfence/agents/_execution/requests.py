@@ -376,6 +376,9 @@ class Write:
         elif kind == STALE and resource and (version or status == 428):
             paths = [each.path for each in call.versions.of(resource)]
             self.advice = texts.stale(resource, paths, call.versions.tools_of(resource))
+        elif response.headers.get("Ringfence-Error") == "stale_version" and self.is_gateway:
+            # The gateway also compares an object that has no version.
+            self.advice = texts.conflict(status, [str(field_of(response, "resource") or _path_of(request))])
         if self.advice:
             self.advice += describe_changes(response)
         self.reason = str(field_of(response, "detail") or "") if kind == FORBIDDEN else ""
