@@ -22,6 +22,10 @@ HELD_WRITES = re.compile(r"(?m)already made the writes below.*((?:\n- .*)+)")
 UNKNOWN_CALL = re.compile(r"(?:may have taken effect|is unknown).*\n\* \w+ (\{.*\})")
 
 
+def _tasks_in(text: str) -> set[int]:
+    return {int(each) for each in re.findall(r'"task": ?(\d+)', text)}
+
+
 class Agent:
     """Each attempt starts from the prompt."""
 
@@ -48,7 +52,7 @@ class Conversation:
         self._results: list[Result] = []
         self._done: set[int] = set()
         self._inherited: set[int] = set()
-        """The tasks of earlier attempts."""
+        """The tasks that earlier attempts have begun. Their conversations are other writers."""
         self._created: dict[int, Row] = {}
         self._conflicts: set[int] = set()
 
@@ -130,9 +134,9 @@ class Conversation:
             raise Failure(result.text)
         self._results.append(result)
 
-        if writes := HELD_WRITES.search(result.text):
-            self._inherited |= {int(each) for each in re.findall(r'"task": ?(\d+)', writes[1])}
-            self._done |= self._inherited
+        if result.is_held:
+            self._inherited |= _tasks_in(result.text)
+            self._done |= _tasks_in("".join(HELD_WRITES.findall(result.text)))
         elif tool == "save" and result.text.startswith('{"') and not result.error:
             self._done.add(arguments["task"])
             self._created[arguments["task"]] = json.loads(result.text)

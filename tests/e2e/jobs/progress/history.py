@@ -21,8 +21,9 @@ MAX_TRACE_LINES = 600
 
 class History:
     def __init__(
-        self, testbed: Testbed, seed: int, events: Sequence[str], kinds: Sequence[str], has_gateway: bool
+        self, testbed: Testbed, seed: int, events: Sequence[str], kinds: Sequence[str], via: str
     ) -> None:
+        """`via` is `guard`, or `gateway` with the storm before it, or `upstream` with the storm behind it."""
         self.testbed, self.seed, self.random = testbed, seed, Random(f"client {seed}")
         self.progress, self.decisions = Progress(), list[Decision]()
         self.storm = Storm(testbed, Random(f"storm {seed}"), events, kinds, self.progress)
@@ -35,16 +36,15 @@ class History:
         [(self._start,)] = testbed.db.execute("SELECT max(number) FROM log")
         self.tasks = Tasks(Random(f"tasks {seed}"), kinds, self._board, tickets, self.storm.is_over)
 
-        self.gateway = testbed.front.url if has_gateway else None
-        self.url = f"{testbed.front.url}/shop" if has_gateway else testbed.front.url
-        self._connect()
+        self.gateway = None if via == "guard" else testbed.front.url
+        self.url = f"{testbed.front.url}/shop" if self.gateway else testbed.front.url
+        self._connect(via)
 
-    def _connect(self) -> None:
-        """With a gateway, the storm is before it in every second history, and behind it in the others."""
+    def _connect(self, via: str) -> None:
         testbed = self.testbed
         front = partial(self.storm.carry, testbed.gateway.url if self.gateway else testbed.service_url)
         testbed.back.default = partial(forward, base=testbed.service_url)
-        if self.gateway and self.seed % 2:
+        if via == "upstream":
             front = partial(forward, base=testbed.gateway.url)
             testbed.back.default = partial(self.storm.carry, testbed.service_url)
 

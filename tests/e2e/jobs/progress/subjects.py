@@ -47,7 +47,7 @@ class Subject:
         """Check one history for each seed, and return the sums of their counts."""
         counts, events = Counter[str](), [*self.events, *more_events]
         for seed in seeds:
-            self.play(history := History(testbed, seed, events, self.kinds, self.via == "gateway"))
+            self.play(history := History(testbed, seed, events, self.kinds, self.via))
             assert history.storm.injected.keys() >= set(events)
             counts["writes"] += len(history.tasks.known)
             counts["edits by others"] += len(history.storm.others)

@@ -86,7 +86,7 @@ def test_seeded_histories_find_the_faults_of_0_2_0(
 
     def violations() -> Iterator[tuple[str, str, str]]:
         for seed in range(20):
-            history = History(released, seed, ["edit", "lost response"], [kind], has_gateway=False)
+            history = History(released, seed, ["edit", "lost response"], [kind], subject.via)
             try:
                 subject.play(history)
             except Violation as violation:

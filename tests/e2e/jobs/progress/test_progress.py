@@ -10,8 +10,11 @@ from itertools import product
 import pytest
 
 from harness import Binaries
+from harness.selection import first_in_ci
 
-from .storm import MIGRATIONS, RESTARTS
+from .checker import Violation
+from .history import History
+from .storm import LOSSES, MIGRATIONS, RESTARTS
 from .subjects import Subject
 from .testbed import Testbed
 
@@ -73,3 +76,20 @@ def test_a_client_finishes_after_restarts(testbed: Testbed, subject: Subject) ->
 @subjects
 def test_a_client_finishes_in_many_histories(testbed: Testbed, subject: Subject) -> None:
     check(testbed, subject, range(FIRST_SEED, END_SEED))
+
+
+@pytest.mark.parametrize("style", first_in_ci("call", "loop"))
+def test_the_gateway_recovers_from_losses_behind_it(testbed: Testbed, style: str) -> None:
+    subject = Subject("python", style, "job", "upstream")
+    subject.play(history := History(testbed, 0, sorted(LOSSES), ["append", "create"], subject.via))
+    assert history.storm.injected.keys() == LOSSES
+
+
+@pytest.mark.long
+@pytest.mark.xfail(
+    raises=Violation,
+    strict=True,
+    reason="if a guard rejects the gateway's resend, the outcome stays unknown until a person resolves it",
+)
+def test_a_client_finishes_after_a_loss_behind_the_gateway_and_a_conflict(testbed: Testbed) -> None:
+    check(testbed, Subject("python", "call", "lease", "upstream"), range(3, 8))
