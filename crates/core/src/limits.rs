@@ -154,6 +154,11 @@ pub const MAX_BASIS_BYTES_PER_RUN: usize = 8 << 20;
 pub const MAX_BASIS_BYTES_PER_TENANT: usize = 256 << 20;
 /// Size that the record of a run can reach even if its tenant has reached the limit, in bytes.
 pub const MIN_BASIS_BYTES_PER_RUN: usize = 64 << 10;
+/// Maximum number of unfinished calls of `retry_on_conflict` whose reads the gateway keeps for one run. Together they
+/// have the size limit of a run's record. The write of a displaced call gets 412, and its function is called again.
+pub const MAX_CALLS_PER_RUN: usize = 512;
+/// Number of displaced calls that are still recognized. An earlier one counts as having read nothing.
+pub const MAX_EVICTED_CALLS_PER_RUN: usize = 4096;
 /// Size of the record of a tenant's latest changes, in bytes. An object with one writer takes 304 bytes.
 pub const MAX_CHANGE_BYTES_PER_TENANT: usize = 48 << 20;
 /// Time without a command after which a shared run of `exec` or `mcp` ends, in milliseconds.

@@ -41,7 +41,7 @@ pub fn problem(refusal: Refusal) -> Problem {
         }
         Refusal::Deadlock(cycle) => {
             problem.resource = cycle.first().map(|step| step.scope.to_string());
-            problem.cycle = Some(cycle);
+            problem.cycle = (!cycle.is_empty()).then_some(cycle);
         }
         Refusal::AlreadyWaiting { lease, scope }
         | Refusal::AlreadyHeld { lease, scope }
@@ -167,7 +167,15 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
         }
         OperationRefusal::Write(refusal) => {
             problem.resource = Some(refusal.resource.as_str().into());
+            // The fields of a change that MCP tools have shown are their calls.
+            let change = refusal.cause.unseen_change().filter(|change| change.tools.is_empty());
+            let fields =
+                change.map(|change| text::named_fields(change).map(String::from).collect::<Vec<_>>());
+            problem.changed_fields = fields.filter(|fields| !fields.is_empty());
             match refusal.cause {
+                WriteCause::OfCall(_, conflict) => {
+                    problem.field = conflict.is_final().then(|| ringfence_protocol::CALL_HEADER.into());
+                }
                 WriteCause::LeaseLost(lease, reason) => {
                     (problem.lease, problem.reason) = (Some(lease), Some(reason));
                 }
@@ -181,6 +189,7 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
                 | WriteCause::OwnChange(_)
                 | WriteCause::OtherResponse(_)
                 | WriteCause::EarlierCopy(_)
+                | WriteCause::EarlierCommand(_)
                 | WriteCause::SameBody(_)
                 | WriteCause::Identical(_) => {}
             }

@@ -10,7 +10,7 @@ use ringfence_protocol::{
     api::{Conflict, LeaseState},
     problem::{WaitsFor, conflict_detail},
     refusal::{
-        ApprovalRefusal, BlockingWrite, Cause, Change, Detail, JobRefusal, Limit, ObjectKind,
+        ApprovalRefusal, BlockingWrite, CallConflict, Cause, Change, Detail, JobRefusal, Limit, ObjectKind,
         OperationRefusal, Refusal, Violation, WriteCause, WriteRefusal,
     },
 };
@@ -266,7 +266,9 @@ fn of_operation(refusal: &OperationRefusal) -> String {
             format!("{operation} on {resource} is {state}; wait for it to finish")
         }
         OperationRefusal::OutcomeUnknown(operation) => {
-            format!("the outcome of {operation} is unknown; check the target, then resolve the operation")
+            format!(
+                "the outcome of {operation} is unknown; ask a person to check the target and record the outcome with `ringfence op resolve {operation}`"
+            )
         }
         OperationRefusal::LookupOutdated => {
             "this node's archive index is behind; retry or use another node".into()
@@ -351,10 +353,15 @@ fn of_approval(refusal: &ApprovalRefusal) -> String {
 /// States who changed an object, when and in which fields.
 #[must_use]
 pub fn of_unseen(change: &UnseenChange) -> String {
-    of_change(change, "has not seen that change")
+    of_change(change, "this run has not seen that change")
 }
 
-/// `relation` states what the run knows of the change.
+/// Returns the fields of a change. A name in parentheses stands for the whole object, and is left out.
+pub(crate) fn named_fields(change: &UnseenChange) -> impl Iterator<Item = &str> {
+    change.fields.iter().map(String::as_str).filter(|name| !name.starts_with('('))
+}
+
+/// `relation` states what the writer knows of the change.
 fn of_change(change: &UnseenChange, relation: &str) -> String {
     let UnseenChange { resource, origin, written, .. } = change;
     let at = change.at.map(|at| format!(" at {at}")).unwrap_or_default();
@@ -364,18 +371,17 @@ fn of_change(change: &UnseenChange, relation: &str) -> String {
             let verb = if *origin == ChangeOrigin::FailedCall { "may have written" } else { "wrote" };
             let part = written.as_ref().map(|_| format!(" to {resource}")).unwrap_or_default();
             let written = written.as_ref().unwrap_or(resource);
-            format!("{run}{name} {verb} {written}{at} ({operation}), and this run {relation}{part}")
+            format!("{run}{name} {verb} {written}{at} ({operation}), and {relation}{part}")
         }
         None if *origin == ChangeOrigin::Outside => {
-            format!("{resource} was changed outside ringfence{at}, and this run {relation}")
+            format!("{resource} was changed outside ringfence{at}, and {relation}")
         }
         None => format!("{resource} may have changed since this run read it, if it did"),
     };
-    // A name in parentheses stands for the whole object.
-    let fields =
-        Vec::from_iter(change.fields.iter().map(String::as_str).filter(|name| !name.starts_with('(')));
+    // The names are an upstream's text, which a model must not take for a part of the advice.
+    let fields = Vec::from_iter(named_fields(change).map(|name| format!("{name:?}")));
     if !fields.is_empty() {
-        text += &format!(" (fields: {})", fields.join(", ").replace(char::is_control, " "));
+        text += &format!(" (fields: {})", fields.join(", "));
     }
     if change.further_objects > 0 {
         text += &format!(" (also changed: {} more of this request's objects)", change.further_objects);
@@ -383,12 +389,53 @@ fn of_change(change: &UnseenChange, relation: &str) -> String {
     text
 }
 
-const REREAD: &str = "read it again and redo the change";
+/// The other edit may forbid this one, so no advice says to make the same change again.
+const DECIDE: &str = "decide whether the change is still right";
+const REREAD: &str = "read it again, and decide whether the change is still right";
 
 fn reread(change: &UnseenChange) -> String {
     match &change.tools[..] {
         [] => REREAD.into(),
-        tools => format!("call `{}` again and redo the change", tools.join("` and `")),
+        tools => format!("call `{}` again, and {DECIDE}", tools.join("` and `")),
+    }
+}
+
+/// Names the setting for a response that differs from one read to the next.
+fn advise_on_noise(change: &UnseenChange) -> String {
+    let advice = "If JSON members change by themselves, as a request ID or a clock does, list them in \
+                  `ignore_members` of the GET route";
+    match named_fields(change).next() {
+        Some(_) => advice.into(),
+        None => {
+            format!("{advice}; for other such content, set `stale_check = false` on the route of this write")
+        }
+    }
+}
+
+fn of_call(change: &UnseenChange, conflict: CallConflict) -> String {
+    const AGAIN: &str = "call the function again, so that it reads and decides again";
+    let resource = &change.resource;
+    let unseen = || of_change(change, "this call has not seen that change");
+    match conflict {
+        CallConflict::Changed => format!("{}; {AGAIN}", unseen()),
+        CallConflict::OtherResponse => format!("{}; {AGAIN}. {}", unseen(), advise_on_noise(change)),
+        CallConflict::Evicted => {
+            format!("later calls of this run have displaced this call's reads of {resource}; {AGAIN}")
+        }
+        CallConflict::Unread => format!(
+            "{}. The function has not read {resource}, so another call cannot help; read it at its own URL inside the \
+             function",
+            of_unseen(change)
+        ),
+        CallConflict::Draft => format!(
+            "{}. Another call cannot help; declare the drafting step `rerunnable`, or set `uses_drafts` to false if this \
+             step does not use its result",
+            of_change(change, "the draft of an earlier step does not have that change")
+        ),
+        CallConflict::TooManyReads => format!(
+            "the write of {resource} was not sent, because its call has made more direct reads than a guard can check; \
+             read at most 64 resources at their own URLs, and the others with a list"
+        ),
     }
 }
 
@@ -409,36 +456,44 @@ fn of_write(refusal: &WriteRefusal) -> String {
         WriteCause::Unseen(change) => format!("{}; {}", of_unseen(change), reread(change)),
         WriteCause::EarlierCopy(change) => format!(
             "{}. Its later read does not count, but one after this rejection does; {}",
-            of_change(change, "may be writing from a copy without that change"),
+            of_change(change, "this run may be writing from a copy without that change"),
             reread(change)
         ),
+        WriteCause::EarlierCommand(change) => format!(
+            "{}. This command's own read does not count, but one after this rejection does; {}. If each execution \
+             reads before it saves, give each its own run with a new `exec --name`, such as `--name sync-$(date +%s)`",
+            of_change(change, "an earlier command of this run read it before that change"),
+            reread(change)
+        ),
+        WriteCause::OfCall(change, conflict) => of_call(change, *conflict),
         WriteCause::OtherResponse(change) if !change.tools.is_empty() => format!(
-            "{resource} has changed since this run read it; repeat exactly these calls, and redo the change: {}. If a \
+            "{resource} has changed since this run read it; repeat exactly these calls, and {DECIDE}: {}. If a \
              tool's result changes by itself, the operator must set `unseen_changes = \"warn\"` for the server",
             change.fields.join(", ").replace(char::is_control, " ")
         ),
-        WriteCause::OtherResponse(change) => format!(
-            "{}; {REREAD}. If its content changes by itself, set `stale_check = false` on the route of this write",
-            of_unseen(change)
-        ),
+        WriteCause::OtherResponse(change) => {
+            format!("{}; {REREAD}. {}", of_unseen(change), advise_on_noise(change))
+        }
         WriteCause::NeverRead(change, run) => format!(
-            "{}; read it and redo the change. If you mean to overwrite it unread, run `ringfence run accept {resource} --run {run}`",
+            "{}; read it, and {DECIDE}. If you mean to overwrite it unread, run `ringfence run accept {resource} --run {run}`",
             of_unseen(change)
         ),
         WriteCause::OwnChange(Change { operation, at, .. }) => format!(
             "this run changed {resource} at {at} ({operation}), and this write may come from an earlier copy; {REREAD}. \
-             Tasks that edit one object in parallel need their own runs"
+             Tasks that edit one object in parallel need `retry_on_conflict`, or their own runs"
         ),
         WriteCause::SameBody(run) => format!(
-            "this body was rejected before the run had seen a change of {resource}, and would still overwrite that; redo \
-             the change on the current content. If you mean to send this body, run `ringfence run accept {resource} --run {run}`"
+            "this body was rejected before the run had seen a change of {resource}, and could still overwrite that, so \
+             another read does not help; decide again from the current content. If you mean to send this body, use \
+             `retry_on_conflict`, send `If-Match` with the ETag of your latest read, or run \
+             `ringfence run accept {resource} --run {run}`"
         ),
         WriteCause::NotAsApproved => format!(
-            "{resource} has changed since this write was shown for approval; read it, and send the write for a new approval"
+            "{resource} has changed since this write was shown for approval; {REREAD}. The write then needs a new approval"
         ),
         WriteCause::Unread => {
             format!(
-                "this run has not read {resource}; read it through the gateway before writing it, and redo the change"
+                "this run has not read {resource}; read it through the gateway before writing it, and {DECIDE}"
             )
         }
         WriteCause::LeaseLost(lease, reason) => {
@@ -468,8 +523,8 @@ fn of_blocker(blocker: &BlockingWrite, resource: &ResourceId) -> String {
     let write = format!("{operation} ({action}{run} at {requested_at})");
     match (state, blocker.is_bounded) {
         (OperationState::Unknown | OperationState::Succeeded, false) => format!(
-            "{write} may still take effect on {resource}; check the upstream and run `ringfence op resolve`, \
-             and set `settle_ms` to end such blocks without a person"
+            "{write} may still take effect on {resource}; ask a person to check the upstream and record the outcome \
+             with `ringfence op resolve {operation}`. An operator can set `settle_ms` to end such blocks without one"
         ),
         (OperationState::Unknown | OperationState::Succeeded, true) => {
             format!("{write} may still take effect on {resource}; retry once it has settled")

@@ -81,6 +81,12 @@ pub const PREVIEW_HEADER: &str = "ringfence-preview";
 pub const RESOURCE_HEADER: &str = "ringfence-resource";
 /// The response header with a JSON array of the existing resources that a write has changed.
 pub const CHANGED_HEADER: &str = "ringfence-changed";
+/// The response header in which a guard lists the resources that a write has created.
+pub const CREATED_HEADER: &str = "ringfence-created";
+/// The request header that names one call of the function of `retry_on_conflict` to a gateway.
+pub const CALL_HEADER: &str = "ringfence-call";
+/// The response header that is `final` if another such call cannot resolve a conflict.
+pub const CONFLICT_HEADER: &str = "ringfence-conflict";
 /// The request header with which a write asks for its resource instead of being executed, if its route is versioned.
 pub const WANT_RESOURCE_HEADER: &str = "want-ringfence-resource";
 /// The header with the position of a read, and with the positions on which a write is based.

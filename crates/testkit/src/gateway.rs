@@ -61,6 +61,7 @@ impl ClientWrite {
             review: None,
             commits: None,
             positions_of: None,
+            invocation: None,
             claim: serde_json::from_value(claim).unwrap(),
             has_key: false,
             identity: format!("sha256:{content:064x}").parse().unwrap(),

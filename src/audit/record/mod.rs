@@ -263,7 +263,8 @@ pub(super) fn records<'a>(
 fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Option<Cause> {
     if let Refusal::Operation(of_operation) = &refusal
         && let OperationRefusal::Write(write) = &**of_operation
-        && matches!(&write.cause, WriteCause::Unseen(change) | WriteCause::OtherResponse(change) | WriteCause::EarlierCopy(change) if change.origin == ChangeOrigin::Outside)
+        && !matches!(write.cause, WriteCause::NeverRead(..))
+        && write.cause.unseen_change().is_some_and(|change| change.origin == ChangeOrigin::Outside)
     {
         record.from_state = Some("changed_outside".to_owned());
     }

@@ -56,6 +56,7 @@ record_layout!(binary CallRecord {
         5 => undo_plan since 11,
         6 => positions since 15,
         7 => guard since 15,
+        8 => invocation since 18,
     }
 });
 
@@ -293,9 +294,12 @@ tagged_tables! {
     39 => lessor.uncollected,
     40 => lessor.backlog,
     41 => gateway.commands,
+    42 => gateway.invocations,
+    43 => gateway.rejected_bodies,
     50 => operations.permanent,
     51 => operations.earlier_keys,
     60 => freezes.tenants,
     61 => freezes.paused_runs,
     62 => freezes.gateway_only,
+    63 => freezes.rejected_runs,
 }

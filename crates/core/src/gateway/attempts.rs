@@ -44,7 +44,10 @@ impl State {
         let lease = executor.and_then(|executor| self.lessor.lease(executor.lease));
         let read_positions = lease.and_then(|_| self.gateway.captured_positions(id));
         let guard = lease.and_then(|_| self.guarded_attempt(id));
-        GatewayStatus { fence: lease.map(|lease| lease.fence), read_positions, guard, ..status }
+        let invocation = lease.and_then(|_| self.gateway.call(id)?.invocation);
+        let is_conflict_final = invocation.is_some_and(|it| it.is_conflict_final);
+        let fence = lease.map(|lease| lease.fence);
+        GatewayStatus { fence, read_positions, is_conflict_final, guard, ..status }
     }
 
     pub(super) fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {

@@ -13,7 +13,7 @@ use ringfence_protocol::{
     gateway::{
         AttemptEffect, GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayLock,
         GatewayObservations, GatewayRead, GatewayReport, GatewaySession, GatewayStart, GatewayWrite,
-        GuardDemand, Inspection, MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES,
+        GuardDemand, Inspection, Invocation, MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES,
         MAX_TOOL_CALL_BYTES, MAX_TOOL_RESULTS, MAX_UPSTREAM_TEXT_BYTES, MAX_WRITE_RESOURCES, ObjectState,
         Observation, OperationKind, ReadKind, ToolResult,
     },
@@ -144,6 +144,9 @@ impl GatewayRequest {
             Self::Write(_, write, _) => {
                 check_claim(&write.claim, MAX_WRITE_RESOURCES)?;
                 check_deliveries(write.deliveries.len())?;
+                write.invocation.iter().try_for_each(|it| check_invocation_id(&it.id))?;
+                let members = write.inspection.as_ref().and_then(|it| it.changed_members.as_ref());
+                check_count("changed_members", members.map_or(0, Vec::len), 0..=2 * MAX_FIELDS)?;
                 for commits in write.commits.iter().flat_map(|it| [&it.added, &it.replacements]) {
                     check_count("commits", commits.len(), 0..=MAX_COMMITS)?;
                 }
@@ -182,8 +185,15 @@ fn check_observation(observation: &Observation) -> Result<(), Refusal> {
     if let ReadKind::Positions { header, .. } = &observation.kind {
         check_positions(header)?;
     }
+    observation.invocation.as_deref().map_or(Ok(()), check_invocation_id)?;
     check_tool_results(observation.tool_result.as_slice())?;
     check_state(&observation.state)
+}
+
+fn check_invocation_id(id: &str) -> Result<(), Refusal> {
+    Invocation::parse_id(id)
+        .map(drop)
+        .ok_or_else(|| invalid("invocation", "use 32 lowercase hexadecimal digits"))
 }
 
 fn check_tool_results(results: &[ToolResult]) -> Result<(), Refusal> {

@@ -232,5 +232,13 @@ predicates! {
         fn shares_parallel_commands;
         /// A read of a shared object counts only after a rejection.
         fn doubts_shared_reads;
+        /// A run is paused by the freeze that has rejected its request about an operation.
+        fn pauses_rejected_runs;
+        /// The body of a rejected PUT or PATCH passes after a new read, unless it changes what another writer has changed.
+        fn compares_rejected_bodies;
+        /// The rejection of a deletion names the changed fields.
+        fn explains_stale_deletions;
+        /// A write of a whole object that was not compared with a draft's read does not make that read current.
+        fn keeps_stale_pins;
     }
 }

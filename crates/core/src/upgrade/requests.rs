@@ -213,11 +213,16 @@ impl GatewayRequest {
     }
 
     /// A gateway reports the results of repeated reads only if the cluster has asked for them, so those need no removal.
+    /// A request with `Ringfence-Call` is rejected instead, because parallel calls would not conflict.
     fn remove_safeguards(&mut self) {
         if let Self::Write(_, write, _) = self
             && let Some(rules) = &mut write.check
         {
             (rules.repeats_reads, rules.may_follow_listing, rules.keeps_no_copy) = (false, false, false);
+            rules.patch_body = None;
+            if let Some(inspection) = &mut write.inspection {
+                inspection.changed_members = None;
+            }
         } else if let Self::Observe(all) = self {
             for item in &mut all.items {
                 item.tool_result = None;

@@ -4,6 +4,7 @@
 use super::{
     Found, Reader, digest, etag,
     fields::Fields,
+    members,
     reader::is_missing,
     record::{header_map, listed_headers},
     routes::selecting_headers,
@@ -86,31 +87,35 @@ fn media_type(headers: &HeaderMap) -> &str {
     etag::header(headers, "content-type").split(';').next().unwrap_or_default().trim()
 }
 
+fn is_endless(response: &Buffered) -> bool {
+    media_type(&response.headers) == "text/event-stream"
+}
+
 /// Whether the body of a response is of no use, because it has a tag or never ends.
 fn needs_no_body(response: &Buffered) -> bool {
-    etag::tag_of(response).is_some() || media_type(&response.headers) == "text/event-stream"
+    etag::tag_of(response).is_some() || is_endless(response)
 }
 
 /// Returns the fields of a whole, uncompressed response. Those of two routes or media types are not comparable.
 fn fields_of(read: &Route, response: &Buffered) -> Option<Fields> {
     let schema = format!("{} {}", read.path, media_type(&response.headers));
     let mut fields = Fields { schema, ..Fields::default() };
-    if let Some(tag) = etag::tag_of(response) {
+    // The tag can be a hash of the ignored members too.
+    if let Some(tag) = etag::tag_of(response).filter(|_| read.ignore_members.is_empty()) {
         fields.insert(TAG_FIELD.into(), &tag.into());
         return Some(fields);
     }
 
-    let body = response.body.as_ref()?;
-    let mut document = value_from_slice(body).unwrap_or_default();
-    document.sort_all_objects();
+    let body = response.body.as_ref().filter(|_| response.status == StatusCode::OK)?;
+    let document = members::compared(read, value_from_slice(body).unwrap_or_default());
     match document {
         Value::Object(members) if !members.is_empty() => {
             for (name, value) in members {
                 fields.insert(name, &value);
             }
         }
-        Value::Array(_) => fields.insert(BODY_FIELD.into(), &document),
-        Value::Object(_) | Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+        Value::Array(_) | Value::Object(_) => fields.insert(BODY_FIELD.into(), &document),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
             fields.insert(BODY_FIELD.into(), &sha256(body).into());
         }
     }
@@ -152,7 +157,9 @@ pub(super) async fn fetch_response(
     let mut headers = selecting_headers(call);
     headers.extend(header_map(&configured));
 
-    reader.read_unless(target, headers, MEMORY_RESPONSE_BYTES, needs_no_body).await
+    let skips_body: fn(&Buffered) -> bool =
+        if read.ignore_members.is_empty() { needs_no_body } else { is_endless };
+    reader.read_unless(target, headers, MEMORY_RESPONSE_BYTES, skips_body).await
 }
 
 async fn fetch(reader: Reader<'_>, read: &Route, target: &str) -> Result<Found, Problem> {
@@ -202,6 +209,7 @@ pub(super) async fn inspect(reader: Reader<'_>) -> Result<Found, Problem> {
     let Some((read, target)) = read_route(reader.call()) else { return Ok(Found::default()) };
     let mut found = fetch(reader, read, &target).await?;
     found.object.altered = named_fields(reader.call(), &found.object.state);
+    found.changed_members = found.fields.as_ref().and_then(|it| members::changed_by(reader.call(), read, it));
     Ok(found)
 }
 
@@ -232,7 +240,18 @@ pub(super) async fn written(
     WrittenObjects { states: vec![after.object.state], altered, ..WrittenObjects::default() }
 }
 
+/// Identifies a body that a retry loop may resend. With another `If-Match`, its client has chosen it for another state.
+fn digest_of_body(call: &Call<'_>) -> Option<u64> {
+    let condition = etag::header(&call.headers, "if-match");
+    (call.body.length() > 0).then(|| digest(&(call.body.sha256() + condition)))
+}
+
+/// Returns the digest of the body of a PATCH. A preset compares the fields of one itself.
+pub(crate) fn digest_of_patch(call: &Call<'_>) -> Option<u64> {
+    (call.method == Method::PATCH && call.upstream.preset.is_none()).then(|| digest_of_body(call)).flatten()
+}
+
 /// Returns the digest of a request's body, if that replaces the content of its object.
 pub(crate) fn digest_of_put(call: &Call<'_>) -> Option<u64> {
-    (call.method == Method::PUT && call.body.length() > 0).then(|| digest(&call.body.sha256()))
+    (call.method == Method::PUT).then(|| digest_of_body(call)).flatten()
 }

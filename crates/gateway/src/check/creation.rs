@@ -1,5 +1,5 @@
 //! The object that a write of a hand-written route has created. It gets a basis, so that the run's next save is checked.
-use super::{Reader, content, etag, reader::json_of};
+use super::{Reader, content, etag, members, reader::json_of};
 use crate::{request::Call, response::Buffered, syntax::encoding::encode, upstream::Context};
 use http::{Method, StatusCode};
 use ringfence_protocol::gateway::{ObjectState, Observation, ReadKind};
@@ -50,8 +50,11 @@ pub(super) async fn probe(reader: Reader<'_>, response: &Buffered) -> Option<Obs
 
     // An `id` could also be that of another object, so the read must show what the write has returned.
     let is_same = match etag::tag_of(&current) {
-        Some(tag) => etag::tag_of(response) == Some(tag),
-        None => json_of(&current) == json_of(response),
+        Some(tag) if read.route.ignore_members.is_empty() => etag::tag_of(response) == Some(tag),
+        Some(_) | None => {
+            members::compared(read.route, json_of(&current))
+                == members::compared(read.route, json_of(response))
+        }
     };
     let state = content::found_in(&read, read.route, &current).object.state;
     if !(is_named || is_same) || matches!(state, ObjectState::Unknown | ObjectState::Missing) {

@@ -7,6 +7,7 @@ mod creation;
 mod documents;
 pub(crate) mod etag;
 pub(crate) mod fields;
+mod members;
 pub(crate) mod preview;
 pub(crate) mod reach;
 pub(crate) mod reader;
@@ -45,6 +46,8 @@ pub(crate) struct Found {
     /// The validator to which the write can be bound. It is empty if the object is missing.
     pub(crate) pin: Option<String>,
     pub(crate) fields: Option<Fields>,
+    /// The JSON members to which the write's body gives another value, if that is known.
+    pub(crate) changed_members: Option<Vec<String>>,
     /// The reason that the effect of the write is unknown, for a requester who is rejected.
     pub(crate) doubt: Option<String>,
 }

@@ -301,9 +301,13 @@ pub(crate) struct Route {
     pub(crate) settle_ms: Option<u64>,
     /// For a write, whether it is checked for lost updates: by default it is, except with `creates`, and except for
     /// LOCK, UNLOCK, MKCOL and PROPPATCH. If a GET route has the same resource, the gateway also compares its response
-    /// before the write, so set `false` if that response changes by itself. For a read, whether it sets the run's basis:
+    /// before the write, apart from its `ignore_members`. For a read, whether it sets the run's basis:
     /// by default GET is a read, and HEAD and PROPFIND are probes. Transparent mode only. Default: by method or preset.
     pub(crate) stale_check: Option<bool>,
+    /// JSON pointers to the members of a GET's response that change by themselves, such as `/request_id`. `*` matches one
+    /// segment. The other members are then compared, and not the `ETag`. **An outside change of a listed member can be
+    /// overwritten.** Not for a preset or a `guarded` upstream. Transparent mode only.
+    pub(crate) ignore_members: Vec<String>,
     /// With `compare`, the gateway reads only the strong `ETag` at a write's URL, and takes the next one from the write's
     /// response. With `pin`, it also sends `If-Match` or `If-None-Match: *`, and leaves a write with the client's own
     /// exact condition to the upstream. **Use `pin` only if the upstream enforces both headers.** The route must be a

@@ -228,6 +228,27 @@ fn check_etag(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     )
 }
 
+fn check_ignored_members(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
+    if route.ignore_members.is_empty() {
+        return Ok(());
+    }
+    let uses_tags = upstream.routes.iter().any(|it| it.etag.is_some() && it.has_resource_of(route));
+    ensure(
+        upstream.preset.is_none() && !upstream.guarded && !uses_tags,
+        "with a preset, `guarded` or `etag`, the gateway does not compare the members of a response; remove `ignore_members`",
+    )?;
+    ensure(
+        route.method == "GET" && route.is_read(),
+        "`ignore_members` describes the response of a read; move it to the GET route of this resource",
+    )?;
+    route.ignore_members.iter().try_for_each(|pointer| {
+        ensure(
+            pointer.starts_with('/'),
+            &format!("`{pointer}` is not a JSON pointer; write it as `/{pointer}`"),
+        )
+    })
+}
+
 fn check_guard(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     if !route.asks_guard() {
         return Ok(());
@@ -254,6 +275,7 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         ("settle_ms", route.settle_ms.is_some()),
         ("stale_check", route.stale_check.is_some()),
         ("etag", route.etag.is_some()),
+        ("ignore_members", !route.ignore_members.is_empty()),
         ("unseen_changes", upstream.unseen_changes.is_some()),
         ("record_earlier_states", upstream.record_earlier_states),
         ("summary", route.summary),
@@ -291,6 +313,7 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
     check_selection(upstream, route)?;
     check_guard(upstream, route)?;
     check_etag(upstream, route)?;
+    check_ignored_members(upstream, route)?;
     ensure(
         route.settle_ms.is_none_or(|ms| (1..=3_600_000).contains(&ms)),
         "`settle_ms` must be from 1 to 3600000",

@@ -107,7 +107,8 @@ impl Sample {
                     item.kind,
                     ReadKind::Reload | ReadKind::Listing { .. } | ReadKind::Positions { .. }
                 );
-            !is_own || known.as_ref() != Some(&item.state)
+            // The cluster has described the run's basis, and not that of an invocation.
+            !is_own || call.invocation.is_some() || known.as_ref() != Some(&item.state)
         });
         let is_read = call.route.stale_check == Some(false) && call.method != Method::HEAD;
         // The discovery of an API shows nothing about the objects below it.
@@ -115,6 +116,9 @@ impl Sample {
         if ends_replay && !is_discovery {
             let kind = if is_read { ReadKind::Unchecked } else { ReadKind::UncheckedProbe };
             items.push(Observation::new(resource, kind, ObjectState::Unknown));
+        }
+        for item in &mut items {
+            item.invocation = call.invocation.as_ref().map(|it| it.id.clone());
         }
         (!items.is_empty()).then_some(Record(GatewayObservations { run, version, items }))
     }

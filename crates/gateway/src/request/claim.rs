@@ -22,6 +22,12 @@ fn digest(value: &Value) -> String {
     hex::encode(Sha256::digest(Json::from(value).as_str()))
 }
 
+/// Leaves out the items of a position header that describe one request, and not its reads.
+fn for_approval(header: &str) -> String {
+    let is_read = |item: &&str| item.trim() != "reads=checked" && !item.contains(";body=");
+    header.split(',').filter(is_read).collect::<Vec<_>>().join(",")
+}
+
 /// Whether an operation was claimed for the same request as `claim`.
 pub(crate) fn is_same_request(operation: &Operation, claim: &GatewayClaim) -> bool {
     let identity = json!({MARKER: claim.command.value()[MARKER]});
@@ -67,7 +73,8 @@ impl Call<'_> {
                 Problem::invalid_field(key, "a business key must have 1 to 256 bytes on one line")
             })
         });
-        let read_positions = self.read_positions.as_deref().map(str::parse::<ReadPositions>).transpose();
+        let read_positions =
+            self.read_positions.as_deref().map(|it| for_approval(it).parse::<ReadPositions>());
         Ok(GatewayClaim {
             key: key.to_owned(),
             resource: self.resource()?,
@@ -80,6 +87,7 @@ impl Call<'_> {
             undo: None,
             guard: None,
             read_positions: read_positions
+                .transpose()
                 .map_err(|error| Problem::invalid_field(READ_POSITION_HEADER, error.to_string()))?,
             reach: ringfence_protocol::gateway::WriteReach::default(),
             other_resources: self.further_resources().0.to_vec(),
@@ -116,7 +124,7 @@ impl Call<'_> {
     /// Identifies a request that has no key. Unlike the fingerprint, it treats a reformatted body as another request.
     pub(crate) fn identity(&self, claim: &GatewayClaim) -> Fingerprint {
         let (command, content) = (claim.command.value(), self.body.digests.as_ref().map(|it| &it.content));
-        let parts = json!([
+        let mut parts = json!([
             command[MARKER],
             command[DETAILS]["digest"],
             content,
@@ -124,6 +132,10 @@ impl Call<'_> {
             claim.action,
             claim.business_key
         ]);
+        // The equal write of another invocation is a second write, and not a retry.
+        if let Some(invocation) = &self.invocation {
+            parts = json!([parts, invocation.id]);
+        }
         format!("sha256:{}", digest(&parts)).parse().expect("a SHA-256 digest")
     }
 

@@ -31,7 +31,9 @@ use bytes::Bytes;
 use faithful::objects::Objects;
 use headers::Selection;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, request::Parts};
-use ringfence_protocol::{Action, ErrorCode, Problem, Reason, ResourceId, name::Version};
+use ringfence_protocol::{
+    Action, ErrorCode, Problem, Reason, ResourceId, gateway::Invocation, name::Version,
+};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -66,6 +68,8 @@ pub(crate) struct Call<'a> {
     pub(crate) version: Option<Version>,
     /// The client's read positions for a guard. Like a version, they are not part of the request's identity.
     pub(crate) read_positions: Option<String>,
+    /// The client's `Ringfence-Call`, which is not forwarded.
+    pub(crate) invocation: Option<Invocation>,
     /// The client's idempotency key, if the upstream is to get it.
     pub(crate) upstream_key: Option<String>,
     /// Whether the client is an AWS SDK, which makes a new key for each call.
@@ -169,6 +173,7 @@ impl<'a> Call<'a> {
             base_url: None,
             has_own_credential: false,
             read_positions: None,
+            invocation: None,
             upstream_key: None,
             has_invocation_key: false,
             version: None,

@@ -21,7 +21,9 @@ use crate::{
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use ringfence_protocol::{CHANGED_HEADER, ErrorCode, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
+use ringfence_protocol::{
+    CHANGED_HEADER, CREATED_HEADER, ErrorCode, OperationId, Problem, READ_POSITION_HEADER, RESOURCE_HEADER,
+};
 use std::sync::Arc;
 
 /// Marks a response in which a secret was replaced.
@@ -87,6 +89,19 @@ pub(crate) fn check_credential(call: &Call<'_>, response: &Buffered) -> Result<(
     })
 }
 
+/// Returns the advice after any write of unknown outcome. `retry` states how to send it again, if that is safe.
+///
+/// It advises no read, because a creation has no ID yet, and a write that a read does not find can still land.
+pub(crate) fn advise_on_unknown_outcome(operation: Option<OperationId>, retry: Option<&str>) -> String {
+    let id = operation.map(|id| format!(" {id}")).unwrap_or_default();
+    let resolve =
+        format!("ask a person to check the upstream and record the outcome with `ringfence op resolve{id}`");
+    match retry {
+        Some(retry) => format!("{retry}, which is safe; if the outcome stays unknown, {resolve}"),
+        None => format!("do not send it again or make the same change in another way; {resolve}"),
+    }
+}
+
 pub(crate) fn set_text(headers: &mut HeaderMap, name: &'static str, text: &str) {
     let text: String = text.chars().take(MAX_HEADER_DETAIL_CHARS).collect();
     set(headers, name, &utf8_percent_encode(&text, ESCAPED_IN_DETAIL));
@@ -147,7 +162,11 @@ pub(crate) fn sanitize(headers: &HeaderMap, mask: &Arc<Mask>, has_ranges: bool) 
             || (name.starts_with("ringfence-")
                 && !matches!(
                     name,
-                    "ringfence-version" | CHANGED_HEADER | RESOURCE_HEADER | READ_POSITION_HEADER
+                    "ringfence-version"
+                        | CHANGED_HEADER
+                        | CREATED_HEADER
+                        | RESOURCE_HEADER
+                        | READ_POSITION_HEADER
                 ))
         {
             continue;

@@ -22,7 +22,10 @@ use crate::{
 use axum::response::{IntoResponse, Response};
 use http::{Method, Request, request::Parts};
 use hyper::body::Incoming;
-use ringfence_protocol::{ErrorCode, Problem, gateway::UNDO_PATH};
+use ringfence_protocol::{
+    CALL_HEADER, ErrorCode, Problem,
+    gateway::{Invocation, UNDO_PATH},
+};
 use ringfence_trace::Span;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -124,6 +127,20 @@ fn take_read_positions(headers: &mut http::HeaderMap) -> Option<String> {
     let positions = lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect::<Vec<_>>().join(",");
     headers.remove(ringfence_protocol::READ_POSITION_HEADER);
     (!positions.is_empty()).then_some(positions)
+}
+
+/// Removes `Ringfence-Call`, which no upstream gets.
+fn take_invocation(headers: &mut http::HeaderMap) -> Result<Option<Invocation>, Problem> {
+    let parse = |value| {
+        Invocation::parse(value).ok_or_else(|| {
+            let detail = "`Ringfence-Call` is malformed; send 32 lowercase hexadecimal digits, optionally followed by \
+                          `; drafts=unused`";
+            Problem::invalid_field(CALL_HEADER, detail)
+        })
+    };
+    let invocation = header(headers, CALL_HEADER)?.map(parse).transpose();
+    headers.remove(CALL_HEADER);
+    invocation
 }
 
 /// Checks the quorum, the gateway's token and the MCP programs.
@@ -232,7 +249,11 @@ impl Exchange<'_> {
         let wants_resource = self.head.headers.remove(ringfence_protocol::WANT_RESOURCE_HEADER).is_some();
         let is_guarded = address.is_some_and(|address| address.upstream.guarded);
         let read_positions = if is_guarded { take_read_positions(&mut self.head.headers) } else { None };
-        let upload = self.receive(address, &cluster, &mut body).await;
+        let invocation = take_invocation(&mut self.head.headers);
+        let upload = match &invocation {
+            Ok(_) => self.receive(address, &cluster, &mut body).await,
+            Err(problem) => Err(problem.clone()),
+        };
         let head = &self.head;
         if upload.is_err() && address.is_some_and(|address| address.upstream.is_transparent()) {
             discard(head, body).await;
@@ -240,7 +261,7 @@ impl Exchange<'_> {
         let (upload, address) = (upload?, address.ok_or_else(no_route)?);
         self.format.iter_mut().for_each(|format| format.note_body(upload.start().0));
         let mut call = Call::at(address, head, upload)?;
-        call.read_positions = read_positions;
+        (call.read_positions, call.invocation) = (read_positions, invocation?);
         if credential.starts_with("eyJ") && call.contains(&credential) {
             return Err(forwards_credential());
         }

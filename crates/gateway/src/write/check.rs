@@ -1,7 +1,7 @@
 //! The steps of the check for lost updates during one write: inspect its objects, pin it, and report its result.
 use super::{Write, recording::Recording};
 use crate::{
-    check::{FirstCopy, Found, Landing, Model, Reader, etag, model_of, routes},
+    check::{FirstCopy, Found, Landing, Model, Reader, content, etag, model_of, routes},
     config::UnseenChanges,
     request::Call,
     response::{Buffered, errors},
@@ -66,6 +66,7 @@ impl Check {
             rejects_unseen: call.upstream.unseen_changes != Some(UnseenChanges::Warn),
             undone_by: call.undone_by(is_checked && !edit.may_append),
             edit,
+            patch_body: content::digest_of_patch(call).filter(|_| is_checked),
             ..model.rules(call)?
         };
         rules.kind = model.finer_kind(call, rules.kind);
@@ -119,7 +120,8 @@ impl Check {
     pub(super) fn explain(&self, context: Context<'_>, mut problem: Problem) -> Problem {
         let call = context.call;
         let is_stale = problem.error == ErrorCode::StaleVersion && call.route.tool.is_none();
-        if !is_stale {
+        // The function of an invocation reads by itself.
+        if !is_stale || call.invocation.is_some() {
             return problem;
         }
         let Some(resource) = problem.resource.as_ref().and_then(|name| name.parse().ok()) else {
@@ -205,6 +207,7 @@ impl<'a> Write<'a> {
         let found = check.model.inspect(reader, &request).await?;
         let first = found.first().filter(|found| found.object.position == 0).cloned();
         inspection.pin = first.as_ref().and_then(|found| found.pin.clone());
+        inspection.changed_members = first.as_ref().and_then(|found| found.changed_members.clone());
         inspection.objects = found.into_iter().map(|found| found.object).collect();
 
         let first_state = inspection.objects.first().map_or(&ObjectState::Unknown, |object| &object.state);

@@ -27,8 +27,16 @@ fn earlier_operation(call: &Call<'_>, response: &Response) -> Option<(OperationI
         return Some((problem.operation?, Some(problem.error)));
     }
 
-    // After a replayed failure, only these two kinds of key can pass to a successor.
-    if call.upstream_key.is_none() && !call.has_invocation_key {
+    // A rejection of this very request has no state.
+    if call.invocation.is_some()
+        && let Some(problem) = response.extensions().get::<Problem>()
+        && (problem.error, problem.state) == (ErrorCode::StaleVersion, Some(OperationState::Canceled))
+    {
+        return Some((problem.operation?, Some(problem.error)));
+    }
+
+    // After a replayed failure, only these kinds of key can pass to a successor.
+    if call.upstream_key.is_none() && !call.has_invocation_key && call.invocation.is_none() {
         return None;
     }
 
@@ -76,6 +84,15 @@ fn frees_key(call: &Call<'_>, failed: &Operation, is_same_request: bool) -> bool
     }
 }
 
+/// Whether a call of `retry_on_conflict` has given up an operation. A step has one key for all calls of its function.
+fn is_given_up(operation: &Operation, is_other_request: bool) -> bool {
+    let status = operation.result.as_ref().and_then(|result| result.status);
+    let is_stale =
+        operation.state == OperationState::Failed && status == Some(412) && operation.resolved_by.is_none();
+    let is_withdrawn = is_other_request && operation.cancel_reason == Some(CancelReason::Requested);
+    is_stale || is_withdrawn || operation.cancel_reason == Some(CancelReason::StaleRead)
+}
+
 /// Returns the key under which to send a request again, if it got this response only because of an earlier operation.
 ///
 /// `exec_run` is set if the request comes from `exec`, which withdraws its requests for approval when it exits.
@@ -90,11 +107,21 @@ pub(crate) fn successor<'a>(
     async move {
         let Some((id, error)) = earlier else { return Ok(None) };
         let Ok(client) = cluster.client.with_token(cluster.credential) else { return Ok(None) };
-        let operation = match client.api().operation(id).await {
+        let mut operation = match client.api().operation(id).await {
             Ok(found) => found.body,
             Err(error) if error.problem().is_some_and(|problem| !problem.retryable) => return Ok(None),
             Err(error) => return Err(rejection(&error)),
         };
+
+        // The function has decided on another write. The cluster cancels the earlier one only if it has not started.
+        let is_other_request = error == Some(ErrorCode::FingerprintConflict);
+        if call.invocation.is_some() && is_other_request && operation.has_not_begun() {
+            match client.api().cancel_operation(id).await {
+                Ok(canceled) => operation = canceled.body,
+                Err(error) if error.problem().is_some_and(|problem| !problem.retryable) => return Ok(None),
+                Err(error) => return Err(rejection(&error)),
+            }
+        }
 
         let account = other_account(call, &operation);
         let scope = account
@@ -111,9 +138,13 @@ pub(crate) fn successor<'a>(
             );
         let exec_asks_again = exec_run
             .is_some_and(|run| operation.run != Some(run) || error == Some(ErrorCode::ApprovalExpired));
-        let passes = if was_unanswered && exec_asks_again {
+        let is_of_invocation = call.invocation.is_some();
+        let was_withdrawn = is_of_invocation && operation.cancel_reason == Some(CancelReason::Requested);
+        let passes = if (was_unanswered && exec_asks_again)
+            || (is_of_invocation && is_given_up(&operation, is_other_request))
+        {
             true
-        } else if was_unanswered {
+        } else if was_unanswered || was_withdrawn {
             // Every request walks the same chain, so it follows a successor that exists already.
             let filter = OperationFilter { key: key.clone(), ..OperationFilter::default() };
             !cluster.operations(&filter).await?.is_empty()

@@ -25,9 +25,10 @@ use crate::{
 use attempt::{Begun, Started};
 use axum::response::Response;
 use decide::{Relation, Step};
+use http::StatusCode;
 use responses::{Key, labelled, replay, without_body};
 use ringfence_protocol::{
-    ErrorCode, OperationState, Problem, REPLAYED_HEADER,
+    CALL_HEADER, CONFLICT_HEADER, ErrorCode, OperationState, Problem, REPLAYED_HEADER,
     api::Operation,
     gateway::{GatewayClaim, GatewayStatus},
     idempotency::IdempotencyKey,
@@ -103,9 +104,18 @@ impl Write<'_> {
         let explain = |problem: Problem| advise(check.explain(self.context, problem));
 
         let result = loop {
-            let result = match self.begin(session).await.map_err(explain)? {
-                Begun::Started(started) => Ok(self.execute(started).await),
-                Begun::Found(status) => self.proceed(&session.claim, *status).await,
+            let result = match self.begin(session).await.map_err(explain) {
+                Ok(Begun::Started(started)) => Ok(self.execute(started).await),
+                Ok(Begun::Found(status)) => self.proceed(&session.claim, *status).await,
+                Err(problem)
+                    if problem.error == ErrorCode::StaleVersion
+                        && problem.field.as_deref() == Some(CALL_HEADER) =>
+                {
+                    let mut response = response::problem(&problem);
+                    set(response.headers_mut(), CONFLICT_HEADER, &"final");
+                    return Ok(response);
+                }
+                Err(problem) => return Err(problem),
             };
 
             if session.take_met_demand() {
@@ -128,7 +138,10 @@ impl Write<'_> {
 
         let is_held = result.as_ref().is_err_and(|problem| problem.error == ErrorCode::ApprovalPending);
         let mut response = result.unwrap_or_else(|problem| response::problem(&advise(problem)));
-        if let Some(advice) = session.advice().filter(|_| is_held).or_else(|| session.rejection()) {
+        // The advice on an unknown outcome counts for more than a guard's rejection of one copy.
+        if !response.headers().contains_key(crate::syntax::exec::ADVICE)
+            && let Some(advice) = session.advice().filter(|_| is_held).or_else(|| session.rejection())
+        {
             response::set_text(response.headers_mut(), crate::syntax::exec::ADVICE, &advice);
         }
         if let Some(warning) = session.warning() {
@@ -137,6 +150,11 @@ impl Write<'_> {
         } else if let Some(warning) = check.warning(self.context.call) {
             tracing::warn!(upstream = self.context.call.name, "{warning}");
             response::warn(response.headers_mut(), &warning);
+        }
+        let is_upstream_conflict = response.status() == StatusCode::PRECONDITION_FAILED
+            && response.extensions().get::<Problem>().is_none();
+        if is_upstream_conflict && session.is_conflict_final() {
+            set(response.headers_mut(), CONFLICT_HEADER, &"final");
         }
         if let Some(delivery) = session.delivery() {
             response.extensions_mut().insert(delivery);
@@ -203,7 +221,10 @@ impl Write<'_> {
             Some(response) if let Err(problem) = response::check_credential(self.context.call, &response) => {
                 response::problem(&problem)
             }
-            Some(response) => response.into_response().unwrap_or_else(|| without_body(operation)),
+            Some(response) => {
+                let created = response.headers.clone();
+                response.into_response().unwrap_or_else(|| without_body(operation, &created))
+            }
             None => response::problem(&response::unavailable(NOT_SENT)),
         };
 

@@ -2,14 +2,15 @@
 use super::decide::Rejection;
 use crate::{
     response::{self, Buffered},
-    syntax::headers::set,
+    syntax::{exec::ADVICE, headers::set},
 };
 use axum::{
     Json,
     response::{IntoResponse, Response},
 };
+use http::HeaderMap;
 use ringfence_protocol::{
-    ErrorCode, OperationState, Problem, REPLAYED_HEADER,
+    CREATED_HEADER, ErrorCode, OperationState, Problem, REPLAYED_HEADER,
     api::{CancelReason, Operation},
     gateway::GatewayClaim,
 };
@@ -24,11 +25,9 @@ fn operation_problem(operation: &Operation, code: ErrorCode, detail: &str) -> Pr
 }
 
 fn unknown_outcome(operation: &Operation) -> Problem {
-    let mut problem = operation_problem(
-        operation,
-        ErrorCode::OutcomeUnknown,
-        "may have taken effect; retry with the same key, or check the upstream and ask a person to record the outcome with `ringfence op resolve`",
-    );
+    let advice = response::advise_on_unknown_outcome(Some(operation.id), Some("retry with the same key"));
+    let detail = format!("may have taken effect; {advice}");
+    let mut problem = operation_problem(operation, ErrorCode::OutcomeUnknown, &detail);
     problem.state = Some(OperationState::Unknown);
     problem.title = "The outcome of this write is unknown".into();
     problem
@@ -58,17 +57,29 @@ pub(crate) enum Key<'a> {
     None,
 }
 
+fn transparent_advice(operation: &Operation, retry_helps: bool) -> String {
+    response::advise_on_unknown_outcome(Some(operation.id), retry_helps.then_some("retry the request"))
+}
+
+/// Adds the advice to an upstream's own response, such as a 504, which reads as if nothing had happened.
+pub(super) fn with_unknown_advice(
+    mut response: Response,
+    operation: &Operation,
+    retry_helps: bool,
+) -> Response {
+    let (id, advice) = (operation.id, transparent_advice(operation, retry_helps));
+    let text = format!("{id} may have taken effect despite the upstream's error; {advice}");
+    response::set_text(response.headers_mut(), ADVICE, &text);
+    response
+}
+
 /// The error in transparent mode for an unknown outcome, if the upstream gave no response to pass on.
 pub(super) fn unknown_without_response(
     operation: &Operation,
     retry_helps: bool,
     refusal: Option<&Problem>,
 ) -> Response {
-    let advice = if retry_helps {
-        "retry the request, which is safe"
-    } else {
-        "do not send it again; read the object to see whether it did, and ask a person to record that with `ringfence op resolve`"
-    };
+    let advice = transparent_advice(operation, retry_helps);
     let refusal =
         refusal.map(|refusal| format!(" (it was not resent: {})", refusal.detail)).unwrap_or_default();
 
@@ -92,7 +103,7 @@ pub(super) fn unknown_without_response(
 
 /// The response for a write of unknown outcome that can be neither resent nor resolved any more.
 pub(super) fn archived(operation: &Operation) -> Response {
-    let detail = "may have taken effect, and has been archived; check the upstream, and if it did not, send the request with a new key";
+    let detail = "may have taken effect, and has been archived; ask a person to check the upstream, and only if it did not, send the request with a new key";
     labelled(
         response::problem(&operation_problem(operation, ErrorCode::OutcomeUnknown, detail)),
         operation,
@@ -185,15 +196,20 @@ pub(super) fn labelled(
     response
 }
 
-pub(super) fn without_body(operation: &Operation) -> Response {
-    response::problem(&operation_problem(
+/// `upstream` has the headers of the response that cannot be returned.
+pub(super) fn without_body(operation: &Operation, upstream: &HeaderMap) -> Response {
+    let mut response = response::problem(&operation_problem(
         operation,
         ErrorCode::AnswerTooLarge,
         &format!(
             "is {}, but its response was too large, compressed or confidential; read the resource instead",
             operation.state
         ),
-    ))
+    ));
+    if let Some(created) = upstream.get(CREATED_HEADER) {
+        response.headers_mut().insert(CREATED_HEADER, created.clone());
+    }
+    response
 }
 
 /// Describes a response that did not settle the write, such as a 202 with the ID of a job.
@@ -238,7 +254,8 @@ pub(super) fn replay(operation: &Operation) -> Response {
 fn replay_without_stored_response(operation: &Operation) -> Response {
     // The upstream's own response has settled the write, but was not stored in full.
     if operation.resolved_by.is_none() && operation.result.is_some() {
-        return without_body(operation);
+        let stored = operation.result.as_ref().and_then(Buffered::from_result);
+        return without_body(operation, &stored.map(|it| it.headers).unwrap_or_default());
     }
 
     let unconfirmed = operation.result.as_ref().and_then(Buffered::unconfirmed);

@@ -60,6 +60,8 @@ struct Progress {
     /// The guard's reason for rejecting the write.
     rejection: Option<String>,
     demands: Demands,
+    /// Whether another invocation could not resolve a 412 of the upstream.
+    is_conflict_final: bool,
 }
 
 /// The steps of one client request.
@@ -152,7 +154,7 @@ impl Session {
         self.recording = Some(Recording::of(call, Some(expected))?);
         self.check.pin_to(pin);
         // The body of an undo comes from its records, and not from a read.
-        self.check.rules.edit.body = None;
+        (self.check.rules.edit.body, self.check.rules.patch_body) = (None, None);
         Some(Self { claim, depth: ReviewDepth::Preview, ..self })
     }
 
@@ -169,6 +171,7 @@ impl Session {
     pub(super) fn note(&self, status: &GatewayStatus) {
         let mut progress = self.progress();
         progress.run = status.run.or(progress.run);
+        progress.is_conflict_final |= status.is_conflict_final;
         if let Some(operation) = &status.operation {
             progress.operation = Some((operation.id, operation.key.clone()));
             progress.finished = operation.state.is_terminal().then_some(operation.id);
@@ -178,6 +181,10 @@ impl Session {
                 matches!(operation.state, OperationState::Succeeded | OperationState::Unknown);
             progress.warning = status.warning.clone().filter(|_| may_have_effect);
         }
+    }
+
+    pub(super) fn is_conflict_final(&self) -> bool {
+        self.progress().is_conflict_final
     }
 
     pub(super) fn warning(&self) -> Option<String> {
@@ -409,6 +416,7 @@ impl Write<'_> {
             check: Some(session.check.rules.clone()),
             upstream_key: call.upstream_key.clone(),
             positions_of: session.sends_positions.then(|| call.name.to_owned()),
+            invocation: call.invocation.clone(),
             lock: call.facts.lock.as_ref().map(|id| Reason::shortened(id)),
             inspection: inspection.or_else(|| session.check.stated.clone()),
         };

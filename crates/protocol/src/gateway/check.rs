@@ -126,6 +126,9 @@ pub struct Observation {
     /// The call of the MCP tool, if a gateway can repeat it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tool_result: Option<ToolResult>,
+    /// The ID in the request's `Ringfence-Call`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invocation: Option<String>,
 }
 
 impl Observation {
@@ -141,6 +144,7 @@ impl Observation {
             covers_parts: false,
             is_shown: false,
             tool_result: None,
+            invocation: None,
         }
     }
 }
@@ -248,6 +252,17 @@ pub struct CheckRules {
     /// Whether the client reads the object by itself for each write, and keeps no copy for a later one.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub keeps_no_copy: bool,
+    /// The digest of the body, if the request is a PATCH of a hand-written route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub patch_body: Option<u64>,
+}
+
+impl CheckRules {
+    /// Returns the digest by which the body of a rejected PUT or PATCH is recognized.
+    #[must_use]
+    pub fn body(&self) -> Option<u64> {
+        self.edit.body.or(self.patch_body)
+    }
 }
 
 /// The relation between a write and the copy of its object that a client has read.
@@ -306,6 +321,9 @@ pub struct Inspection {
     /// The results of the calls that the cluster has asked to repeat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tool_results: Vec<ToolResult>,
+    /// The JSON members of the first object to which the body gives another value, or `null` for any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_members: Option<Vec<String>>,
 }
 
 /// One object of an [`Inspection`].

@@ -4,6 +4,7 @@
 mod check;
 mod commits;
 mod guard;
+mod invocation;
 mod proof;
 mod reach;
 mod replica;
@@ -20,6 +21,7 @@ pub use check::{
 };
 pub use commits::{AGENT_BY_NAME, AGENT_LABEL, GatewayCommits, PushedCommits};
 pub use guard::{GuardDemand, GuardRequest, GuardedAttempt, GuardedRoute};
+pub use invocation::Invocation;
 pub use proof::{GatewayProof, GatewayVerdict};
 pub use reach::{MAX_TARGETS, ReviewDepth, WriteReach, WriteTarget};
 pub use replica::{
@@ -362,6 +364,9 @@ pub struct GatewayStatus {
     /// The `Ringfence-Read-Position` to send with this attempt, if the write has asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<String>,
+    /// Set with `fence` if the write has `Ringfence-Call`, and another call could not resolve a 412 of the upstream.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_conflict_final: bool,
     /// Set with `fence` if the guard has a say in the write's approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<GuardedAttempt>,

@@ -61,6 +61,9 @@ pub struct GatewayWrite {
     /// The name of a guarded upstream, if the write is to send the positions of its run's reads there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub positions_of: Option<String>,
+    /// The request's `Ringfence-Call`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invocation: Option<super::Invocation>,
 }
 
 /// The properties of a route that decide how its writes are ordered and checked.

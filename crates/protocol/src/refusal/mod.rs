@@ -12,7 +12,7 @@ pub use cause::Cause;
 pub use detail::{Detail, Limit, Violation};
 pub use job::{HistoryRefusal, JobRefusal};
 pub use operation::{ApprovalRefusal, OperationRefusal, ReviewedVersion};
-pub use write::{BlockingWrite, Change, WriteCause, WriteRefusal};
+pub use write::{BlockingWrite, CallConflict, Change, WriteCause, WriteRefusal};
 
 use crate::{
     Action, ErrorCode, Fence, LeaseId, OperationId, ResourceId, RunId, Scope,

@@ -49,9 +49,60 @@ pub enum WriteCause {
     OtherResponse(Box<UnseenChange>),
     /// Like `Unseen`, if a later read has shown the change, but the write may still come from an earlier one.
     EarlierCopy(Box<UnseenChange>),
+    /// Like `EarlierCopy`, if an earlier command of the run has made the first read.
+    EarlierCommand(Box<UnseenChange>),
+    /// The write has `Ringfence-Call`.
+    OfCall(Box<UnseenChange>, CallConflict),
+}
+
+/// The reason that a write with `Ringfence-Call` is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CallConflict {
+    /// The resource has changed since the call read it.
+    Changed,
+    /// The same, if the only evidence is another response to a read.
+    OtherResponse,
+    /// Later calls have displaced the record of its reads.
+    Evicted,
+    /// The call has not read the object, and the run has not seen a change.
+    Unread,
+    /// The object has changed since the read behind an earlier step's draft.
+    Draft,
+    /// The call's direct reads do not fit in the header for a guard.
+    TooManyReads,
+}
+
+impl CallConflict {
+    /// Whether another call would be rejected too.
+    #[must_use]
+    pub const fn is_final(self) -> bool {
+        matches!(self, Self::Unread | Self::Draft | Self::TooManyReads)
+    }
 }
 
 impl WriteCause {
+    /// Returns the change that the write would replace, if the cause describes one.
+    #[must_use]
+    pub const fn unseen_change(&self) -> Option<&UnseenChange> {
+        match self {
+            Self::Unseen(change)
+            | Self::NeverRead(change, _)
+            | Self::OtherResponse(change)
+            | Self::EarlierCopy(change)
+            | Self::EarlierCommand(change)
+            | Self::OfCall(change, _) => Some(change),
+            Self::StaleRead(..)
+            | Self::Unread
+            | Self::LeaseLost(..)
+            | Self::Lease(..)
+            | Self::Write(_)
+            | Self::Identical(_)
+            | Self::NotAsApproved
+            | Self::OwnChange(_)
+            | Self::SameBody(_) => None,
+        }
+    }
+
     /// Whether the write builds on an outdated state.
     #[must_use]
     pub const fn is_stale(&self) -> bool {
@@ -67,6 +118,8 @@ impl WriteCause {
             | Self::OwnChange(_)
             | Self::OtherResponse(_)
             | Self::EarlierCopy(_)
+            | Self::EarlierCommand(_)
+            | Self::OfCall(..)
             | Self::SameBody(_) => ErrorCode::StaleVersion,
             Self::Unread => ErrorCode::PreconditionRequired,
             Self::LeaseLost(..) => ErrorCode::LeaseEnded,
@@ -127,6 +180,8 @@ impl WriteRefusal {
             | WriteCause::OwnChange(_)
             | WriteCause::OtherResponse(_)
             | WriteCause::EarlierCopy(_)
+            | WriteCause::EarlierCommand(_)
+            | WriteCause::OfCall(..)
             | WriteCause::SameBody(_)
             | WriteCause::Unread
             | WriteCause::LeaseLost(..)

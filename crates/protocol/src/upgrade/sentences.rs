@@ -327,6 +327,8 @@ fn of_write(refusal: &WriteRefusal) -> String {
         | WriteCause::OwnChange(_)
         | WriteCause::OtherResponse(_)
         | WriteCause::EarlierCopy(_)
+        | WriteCause::EarlierCommand(_)
+        | WriteCause::OfCall(..)
         | WriteCause::SameBody(_) => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
         }

@@ -72,11 +72,7 @@ impl BasisKey {
 
 pub(crate) fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
     let names = key.path().len() + basis.tool.as_ref().map_or(0, |tool| tool.len());
-    RECORD_BYTES
-        + names
-        + basis.state.bytes()
-        + 8 * basis.copies.stale_bodies().len()
-        + basis.tool_calls.bytes()
+    RECORD_BYTES + names + basis.state.bytes() + basis.copies.bytes() + basis.tool_calls.bytes()
 }
 
 /// Orders records for eviction. A run's uploads must not displace its reads and listings.

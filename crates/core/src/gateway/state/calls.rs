@@ -5,7 +5,9 @@ use crate::{
     stored::digest::Digest,
 };
 use alloc::{boxed::Box, vec::Vec};
-use ringfence_protocol::{Fence, Fingerprint, OperationId, Scope, gateway::GuardedRoute, name::Version};
+use ringfence_protocol::{
+    Fence, Fingerprint, OperationId, RunId, Scope, gateway::GuardedRoute, name::Version,
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,6 +37,17 @@ pub(crate) struct CallRecord {
     pub(crate) positions: Option<Box<SentPositions>>,
     /// Set if the upstream's guard has a say in the write's lease and approval.
     pub(crate) guard: Option<Box<GuardRecord>>,
+    /// Set if the write's latest request has `Ringfence-Call`.
+    pub(crate) invocation: Option<WritingInvocation>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WritingInvocation {
+    pub(crate) reader: RunId,
+    /// Whether the write is checked against the drafts of its job.
+    pub(crate) uses_drafts: bool,
+    /// Whether another invocation could not resolve a 412 of the upstream.
+    pub(crate) is_conflict_final: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

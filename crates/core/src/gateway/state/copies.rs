@@ -29,11 +29,15 @@ pub(crate) struct Copies {
     /// The version of the oldest copy that a task may still hold beside a later one, or 0. Only a read that follows a
     /// rejection advances it, because any other can be that of a task which merely checks its own write.
     pub(crate) oldest_read: u64,
+    /// Whether a call of `retry_on_conflict` has written the object since the last read, from a copy of its own.
+    pub(crate) has_invocation_write: bool,
+    /// The state from which each rejected body was built. It is unknown unless it has fields.
+    body_sources: Vec<(u64, StoredState)>,
 }
 
 record_layout!(binary Copies {
     released { last_read, shown, overlapping_writes, reads, is_shared, has_action, [stale_bodies], informed_body }
-    tagged { 1 => oldest_read since 18 }
+    tagged { 1 => oldest_read since 18, 2 => has_invocation_write since 18, 3 => body_sources since 18 }
 });
 
 fn digest_of(state: &StoredState) -> u64 {
@@ -46,6 +50,7 @@ impl Copies {
         self.reads = self.reads.saturating_add(1);
         if version >= self.last_read {
             (self.last_read, self.shown, self.has_action) = (version, digest_of(state), false);
+            self.has_invocation_write = false;
             self.overlapping_writes = u8::try_from(overlapping_writes).unwrap_or(u8::MAX);
         }
     }
@@ -86,5 +91,25 @@ impl Copies {
 
     pub(crate) fn clear_stale_bodies(&mut self) {
         (self.stale_bodies, self.informed_body) = (None, 0);
+        self.body_sources.clear();
+    }
+
+    pub(crate) fn source_of(&self, body: u64) -> Option<&StoredState> {
+        self.body_sources.iter().find(|(own, _)| *own == body).map(|(_, state)| state)
+    }
+
+    /// Keeps the source from a body's first rejection, because a retry loop can resend it after any number of reads.
+    pub(crate) fn add_source(&mut self, body: u64, state: StoredState) {
+        if self.source_of(body).is_none() {
+            self.body_sources.push((body, state));
+        }
+        let (stale, informed) = (self.stale_bodies.as_deref().unwrap_or_default(), self.informed_body);
+        self.body_sources.retain(|(own, _)| *own == informed || stale.contains(own));
+    }
+
+    /// Returns the size that counts towards a budget.
+    pub(crate) fn bytes(&self) -> usize {
+        let sources: usize = self.body_sources.iter().map(|(_, state)| 8 + state.bytes()).sum();
+        8 * self.stale_bodies().len() + sources
     }
 }

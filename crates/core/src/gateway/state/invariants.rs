@@ -1,11 +1,11 @@
 //! Full-scan checks that the tables of [`Gateway`] match each other, the leases and the operations, for tests.
-use super::Gateway;
+use super::{Gateway, invocations::Invocations};
 use crate::{
     lease::lessor::Lessor,
     operation::state::Operations,
     time::{Deadlines, Timer},
 };
-use alloc::{format, string::String};
+use alloc::{collections::BTreeSet, format, string::String};
 use ringfence_protocol::api::RunState;
 
 impl Gateway {
@@ -58,8 +58,11 @@ impl Gateway {
 
     /// Only the end of a run evicts its entries, so one that is added later would stay for ever.
     fn check_runs(&self, lessor: &Lessor) -> Result<(), String> {
+        let readers: BTreeSet<_> = self.invocations.values().flat_map(Invocations::readers).collect();
         let mut runs = (self.run_histories.runs().map(|run| ("history", run)))
-            .chain(self.bases.runs().map(|run| ("bases", run)))
+            .chain(self.bases.runs().filter(|run| !readers.contains(run)).map(|run| ("bases", run)))
+            .chain(self.invocations.iter().map(|(run, _)| ("invocations", *run)))
+            .chain(self.rejected_bodies.iter().map(|(run, _)| ("rejected bodies", *run)))
             .chain(self.commands.runs().map(|run| ("command", run)))
             .chain(self.origins.iter().map(|(run, _)| ("origins", *run)))
             .chain(self.read_positions.iter().map(|(run, _)| ("read positions", *run)))

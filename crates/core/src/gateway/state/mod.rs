@@ -7,11 +7,13 @@ pub(crate) mod commands;
 pub(crate) mod commit_owners;
 pub(crate) mod copies;
 mod invariants;
+pub(crate) mod invocations;
 mod latest;
 pub(crate) mod locks;
 pub(crate) mod object_state;
 pub(crate) mod read_positions;
 pub(crate) mod records;
+mod rejected_bodies;
 pub(crate) mod run_history;
 pub(crate) mod runs;
 pub(crate) mod tool_calls;
@@ -24,15 +26,17 @@ use crate::{
     operation::state::tables::Decision,
     stored::{digest::Digest, tables::stored_tables},
 };
-use alloc::string::String;
+use alloc::{string::String, vec::Vec};
 use bases::Bases;
 use calls::{CallRecord, Calls};
 use change_log::ChangeLog;
 use changes::Changes;
 use commands::Commands;
 use commit_owners::CommitOwners;
+use invocations::Invocations;
 use read_positions::PositionLog;
 use records::{LockRecord, Origin};
+use rejected_bodies::RejectedBody;
 use ringfence_protocol::{OperationId, Reason, ResourceId, RunId, Tenant};
 use run_history::RunHistories;
 use transparent_writes::TransparentWrites;
@@ -65,6 +69,10 @@ pub(crate) struct Gateway {
     bases: Bases,
     /// The latest command of each active run that an agent's commands share.
     commands: Commands,
+    /// The calls of `retry_on_conflict` of each active run.
+    invocations: OrdMap<RunId, Invocations>,
+    /// The latest bodies of each active run that were rejected for a guarded upstream, oldest first.
+    rejected_bodies: OrdMap<RunId, Vec<RejectedBody>>,
     /// The objects that each active run has created or copied.
     origins: OrdMap<RunId, OrdMap<Digest, Origin>>,
     /// The read positions of each active run without a job.
@@ -91,6 +99,8 @@ stored_tables! {
         run_histories: RunHistories,
         bases: Bases,
         commands: Commands,
+        invocations: OrdMap<RunId, Invocations>,
+        rejected_bodies: OrdMap<RunId, Vec<RejectedBody>>,
         origins: OrdMap<RunId, OrdMap<Digest, Origin>>,
         read_positions: OrdMap<RunId, PositionLog>,
         runs_without_positions: OrdSet<RunId>,

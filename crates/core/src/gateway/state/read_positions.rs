@@ -14,6 +14,8 @@ const MAX_HEADER_BYTES: usize = 5950;
 const KEPT_VERSIONS: usize = 8;
 /// With the writer ID, this is still below the 8 KiB that a guard and common servers accept in one header.
 const MAX_BYTES_WITH_KEPT_VERSIONS: usize = 7950;
+/// The item that makes a guard check every direct read.
+pub(crate) const CHECKED_READS: &str = "reads=checked";
 /// Of two epochs, one is foreign to the database, so a third would change nothing.
 const MAX_EPOCHS: usize = 2;
 /// The number of positions of all databases behind one upstream.
@@ -41,6 +43,10 @@ fn is_position(text: &str) -> bool {
 
 fn is_resource(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"._:@+~/-".contains(&it))
+}
+
+fn is_at_or_below(lower: &str, upper: &str) -> bool {
+    lower.strip_prefix(upper).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// A read that has shown all of one resource.
@@ -150,9 +156,7 @@ impl Positions {
 
         for read in &mut self.direct {
             // The positions of another database say nothing about this resource.
-            let own = database_of(&read.position);
-            let listed =
-                earlier.oldest.iter().find(|it| own.is_empty() || [own, ""].contains(&database_of(it)));
+            let listed = earlier.oldest_beside(&read.position, database_of);
 
             match earlier.direct_read(&read.resource) {
                 // Beside many open transactions, a later read has the same position and a newer version.
@@ -167,7 +171,83 @@ impl Positions {
         }
     }
 
-    fn bytes(&self) -> usize {
+    /// Returns the oldest position of the database that has given `position`.
+    fn oldest_beside(&self, position: &str, database_of: DatabaseOf) -> Option<&String> {
+        let own = database_of(position);
+        self.oldest.iter().find(|it| own.is_empty() || [own, ""].contains(&database_of(it)))
+    }
+
+    /// Adds a read of an invocation, which knows every resource from its first read of that database. Returns false if
+    /// a direct read does not fit.
+    pub(crate) fn extend_from_first(&mut self, read: &Self, database_of: DatabaseOf) -> bool {
+        let known = self.direct.len();
+        for new in &read.direct {
+            if self.direct_read(&new.resource).is_none() {
+                // A later version would excuse a change since the first read.
+                let is_first = self.oldest_beside(&new.position, database_of).is_none();
+                self.direct.push(DirectRead { version: new.version.filter(|_| is_first), ..new.clone() });
+            }
+        }
+        read.oldest.iter().for_each(|position| self.add_position(position, database_of));
+
+        let first = Self { oldest: self.oldest.clone(), direct: Vec::new() };
+        for read in &mut self.direct {
+            if let Some(oldest) =
+                first.oldest_beside(&read.position, database_of).filter(|it| **it < read.position)
+            {
+                (read.position, read.version) = (oldest.clone(), None);
+            }
+        }
+
+        let fits = self.direct.len() <= MAX_DIRECT_READS && self.bytes() <= MAX_HEADER_BYTES;
+        if !fits {
+            self.direct.truncate(known);
+        }
+        fits
+    }
+
+    pub(crate) const fn has_direct_reads(&self) -> bool {
+        !self.direct.is_empty()
+    }
+
+    /// Leaves out the direct reads of other resources.
+    pub(crate) fn at_or_below(mut self, resource: &str) -> Self {
+        self.direct.retain(|read| is_at_or_below(&read.resource, resource));
+        self
+    }
+
+    /// Returns the items for a body that was first sent with the positions `first`. A direct read whose item does not
+    /// fit is removed, because it would vouch for that body.
+    pub(crate) fn body_items(
+        &mut self,
+        resource: &str,
+        first: &Self,
+        database_of: DatabaseOf,
+    ) -> Vec<String> {
+        let (mut items, mut bytes) = (Vec::new(), self.bytes());
+        for index in (0..self.direct.len()).rev() {
+            let (read, earlier) = (&self.direct[index], first.direct_read(&self.direct[index].resource));
+            let is_same =
+                earlier.is_some_and(|it| it == read || (it.version.is_some() && it.version == read.version));
+            let position =
+                earlier.map(|it| &it.position).or_else(|| first.oldest_beside(&read.position, database_of));
+            let Some(position) = position.filter(|_| !is_same && is_at_or_below(&read.resource, resource))
+            else {
+                continue;
+            };
+
+            let item = format!("{};body={position}", read.resource);
+            bytes += item.len() + 1;
+            if bytes <= MAX_BYTES_WITH_KEPT_VERSIONS {
+                items.push(item);
+            } else {
+                self.direct.remove(index);
+            }
+        }
+        items
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
         let oldest: usize = self.oldest.iter().map(|position| position.len() + 1).sum();
         oldest + self.direct.iter().map(DirectRead::bytes).sum::<usize>()
     }
@@ -177,11 +257,22 @@ impl Positions {
     /// Beside many open transactions, only a version resolves a conflict. The latest ones therefore get room of their
     /// own, or no new read would help a run whose positions fill the header.
     pub(crate) fn header(&self, writer: Digest, keeps_latest_versions: bool) -> String {
+        self.header_with(writer, keeps_latest_versions, &[])
+    }
+
+    /// Like [`Self::header`], with `further` items before the writer.
+    pub(crate) fn header_with(
+        &self,
+        writer: Digest,
+        keeps_latest_versions: bool,
+        further: &[String],
+    ) -> String {
         let kept = if keeps_latest_versions { KEPT_VERSIONS } else { 0 };
         let mut items = self.oldest.clone();
         items.extend(self.direct.iter().map(|read| format!("{}={}", read.resource, read.position)));
 
-        let (mut versions, mut bytes) = (Vec::new(), self.bytes());
+        let further_bytes: usize = further.iter().map(|item| item.len() + 1).sum();
+        let (mut versions, mut bytes) = (Vec::new(), self.bytes() + further_bytes);
         for DirectRead { resource, position, version } in self.direct.iter().rev() {
             let Some(item) = version.map(|version| format!("{resource};{version}={position}")) else {
                 continue;
@@ -196,6 +287,7 @@ impl Positions {
         }
 
         items.extend(versions.into_iter().rev());
+        items.extend_from_slice(further);
         items.push(format!("writer={:032x}", u128::from_be_bytes(writer.to_bytes())));
         items.join(",")
     }
@@ -350,6 +442,22 @@ mod tests {
     fn the_latest_versions_never_take_a_header_past_the_limit_of_a_guard() {
         let header = busy_reads(240).header(Digest::NONE, true);
         assert!(header.len() <= 8000 && header.contains(&format!("product/{:0240};7=", 69)));
+    }
+
+    #[test]
+    fn an_invocation_never_drops_a_direct_read_to_make_room() {
+        let mut positions = Positions::default();
+        assert!((0..64).all(|row| positions.extend_from_first(&read(row, row + 1), DATABASE_OF)));
+        assert!(!positions.extend_from_first(&read(64, 65), DATABASE_OF));
+        assert!(positions.direct_read("product/0").is_some());
+    }
+
+    #[test]
+    fn a_direct_read_is_never_sent_without_the_position_of_its_body() {
+        let mut positions = busy_reads(240);
+        let items = positions.body_items("product", &parse(&position(1, 0)), DATABASE_OF);
+        assert!(!items.is_empty() && items.len() == positions.direct.len());
+        assert!(positions.header_with(Digest::NONE, true, &items).len() <= 8000);
     }
 
     #[test]

@@ -15,6 +15,8 @@ impl Gateway {
         self.run_histories.remove(run);
         self.bases.remove_run(tenant, run);
         self.commands.remove_run(run);
+        self.remove_invocations(tenant, run);
+        self.rejected_bodies.remove(&run);
         self.origins.remove(&run);
         self.read_positions.remove(&run);
         self.runs_without_positions.remove(&run);

@@ -115,6 +115,7 @@ impl State {
             .as_ref()
             .is_err_and(|refusal| NotSent::Rejected(refusal).cancel_reason() == CancelReason::StaleRead)
         {
+            self.note_rejected_body(run, &write, operation);
             let claimed = operation.and_then(|id| self.operations.get(id)).cloned();
             self.note_stale_write(
                 run,
@@ -343,6 +344,7 @@ impl State {
             self.capture_bases(step, operation);
         }
         self.capture_positions(step, operation);
+        self.capture_invocation(step, id);
     }
 
     fn start_or_queue(
@@ -440,7 +442,10 @@ impl State {
             NotSent::Cause(cause) => set_cause(&mut operation, cause, self.features()),
             NotSent::Withdrawn(text) => operation.set_detail(Some(Reason::shortened(text.as_str()))),
         }
-        if has_key || (operation.approval.is_some() && reason != CancelReason::StaleRead) {
+        // The next invocation decides again, and its write gets a new operation and a new approval.
+        let is_final = reason == CancelReason::StaleRead
+            && (!has_key || self.gateway.call(id).is_some_and(|call| call.invocation.is_some()));
+        if (has_key || operation.approval.is_some()) && !is_final {
             return self.operations.put(operation);
         }
         self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);

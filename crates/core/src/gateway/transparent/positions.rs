@@ -5,17 +5,24 @@ use super::Step;
 use crate::{
     gateway::state::{
         Gateway,
-        calls::SentPositions,
-        read_positions::{DatabaseOf, Positions, ReadTime},
+        calls::{CallRecord, SentPositions},
+        read_positions::{CHECKED_READS, DatabaseOf, Positions, ReadTime},
     },
     job::state::records::History,
     state::{State, digest::Digest},
 };
-use alloc::{boxed::Box, string::String};
-use ringfence_protocol::{OperationId, ReadPositions, RunId, api::Operation, upgrade};
+use alloc::{boxed::Box, string::String, vec::Vec};
+use ringfence_protocol::{
+    OperationId, OperationState, ReadPositions, RunId,
+    api::Operation,
+    gateway::{GatewayWrite, Invocation},
+    upgrade,
+};
+
+const PRECONDITION_FAILED: u16 = 412;
 
 /// Returns the reads from which a job's next write may have been built.
-fn positions_of_job(history: &History, upstream: Digest, database_of: DatabaseOf) -> Positions {
+fn positions_of_job(history: &History, pins: &[u64], upstream: Digest, database_of: DatabaseOf) -> Positions {
     let log = &history.positions;
     let mut positions = match &history.reads.tool {
         Some(tool) => {
@@ -32,7 +39,7 @@ fn positions_of_job(history: &History, upstream: Digest, database_of: DatabaseOf
     };
 
     // A replayed draft does not read again, although a later step may.
-    for mark in history.reads.pins.values() {
+    for mark in pins {
         positions.limit_to(&log.at_mark(upstream, *mark, database_of), false, database_of);
     }
     positions
@@ -68,8 +75,15 @@ impl State {
     }
 
     /// Returns the positions that a write would send now, and the ID that keeps its own changes from conflicting.
-    fn present_positions(&self, step: &Step<'_>) -> Option<(Digest, Positions, Digest)> {
-        let (run, upstream) = (step.run, Digest::of(&step.write.positions_of.as_deref()?));
+    fn present_positions(&self, run: RunId, write: &GatewayWrite) -> Option<(Digest, Positions, Digest)> {
+        let upstream = Digest::of(&write.positions_of.as_deref()?);
+        if let Some(mut positions) = self.positions_of_invocation(run, write).cloned() {
+            for draft in self.positions_of_drafts(run, write) {
+                positions.limit_to(&draft, true, self.database_of());
+            }
+            let writer = Invocation::parse_id(&write.invocation.as_ref()?.id)?;
+            return Some((upstream, positions, Digest::from_bytes(writer.to_be_bytes())));
+        }
         if self.gateway.lacks_positions(run) {
             return None;
         }
@@ -87,12 +101,79 @@ impl State {
             // A program of steps knows its earlier writes, because it replays them.
             None => Digest::of(&history.earlier_ids.first().map_or(worker.job_id, |first| first.id)),
         };
-        Some((upstream, positions_of_job(history, upstream, self.database_of()), writer))
+        let positions = positions_of_job(history, &self.pins_of(run, write), upstream, self.database_of());
+        Some((upstream, positions, writer))
+    }
+
+    /// Returns the reads of a write's upstream by its invocation, if the cluster is to send them.
+    pub(super) fn positions_of_invocation(&self, run: RunId, write: &GatewayWrite) -> Option<&Positions> {
+        let record = self.gateway.invocation(run, self.reader_of_write(run, write)?)?;
+        record.positions.get(&Digest::of(&write.positions_of.as_deref()?))
+    }
+
+    /// Returns the reads of a write's upstream that are behind the drafts which apply to it.
+    pub(super) fn positions_of_drafts(&self, run: RunId, write: &GatewayWrite) -> Vec<Positions> {
+        let Some(((_, history), upstream)) = self.job_of(run).zip(write.positions_of.as_deref()) else {
+            return Vec::new();
+        };
+        let at = |mark| history.positions.at_mark(Digest::of(&upstream), mark, self.database_of());
+        self.pins_of(run, write).into_iter().map(at).filter(|it| !it.is_empty()).collect()
+    }
+
+    /// Returns the positions with which a write's body was first rejected. A model, an invocation and a draft that has
+    /// run again have decided on that body from a later read.
+    pub(super) fn first_positions_of_body(&self, run: RunId, write: &GatewayWrite) -> Option<&Positions> {
+        let body = (Digest::of(&write.positions_of.as_deref()?), write.check.as_ref()?.body()?);
+        let first = self.gateway.rejected_body(run, &write.claim.resource, body)?;
+        let has_decided_again = write.invocation.is_some()
+            || self.has_conversations(run)
+            || !self.positions_of_drafts(run, write).is_empty();
+        (!has_decided_again).then_some(first)
+    }
+
+    /// Records the body of a write that the gateway has rejected on the way to its guard.
+    pub(super) fn note_rejected_body(
+        &mut self,
+        run: RunId,
+        write: &GatewayWrite,
+        operation: Option<OperationId>,
+    ) {
+        if self.features().compares_rejected_bodies()
+            && write.invocation.is_none()
+            && let Some(body) = write.check.as_ref().and_then(|rules| rules.body())
+            && let Some((upstream, present, _)) = self.present_positions(run, write)
+        {
+            let captured = operation.and_then(|id| self.gateway.captured_positions(id));
+            let positions = captured.map_or(present, |header| Positions::parse(&header, self.database_of()));
+            self.gateway.add_rejected_body(run, &write.claim.resource, (upstream, body), positions);
+        }
+    }
+
+    /// Records the body of a write that its guard has rejected. After a success, the run has moved on from such bodies.
+    pub(super) fn follow_guard_verdict(&mut self, operation: &Operation, call: &CallRecord) {
+        let Some((sent, check)) = call.positions.as_ref().zip(call.check.as_ref()) else { return };
+        if !self.features().compares_rejected_bodies()
+            || !self.lessor.is_active_in(&operation.tenant, check.run)
+        {
+            return;
+        }
+
+        if operation.state == OperationState::Succeeded {
+            if check.bases.iter().all(|(_, basis)| !basis.copies.is_shared) {
+                self.gateway.clear_rejected_bodies(check.run, &operation.resource);
+            }
+        } else if operation.result.as_ref().is_some_and(|it| it.status == Some(PRECONDITION_FAILED))
+            && let Some(body) = check.rules.body()
+        {
+            let positions = Positions::parse(&sent.header, self.database_of());
+            self.gateway.add_rejected_body(check.run, &operation.resource, (sent.upstream, body), positions);
+        }
     }
 
     /// Returns the positions to which the approval of a new write is bound.
     pub(super) fn positions_for_approval(&self, step: &Step<'_>) -> Option<ReadPositions> {
-        let (_, positions, writer) = self.present_positions(step).filter(|(_, it, _)| !it.is_empty())?;
+        let (_, positions, writer) =
+            self.present_positions(step.run, step.write).filter(|(_, it, _)| !it.is_empty())?;
         let header = positions.header(writer, self.features().keeps_latest_versions());
         if self.features().tells_databases_apart() {
             header.parse().ok()
@@ -109,10 +190,17 @@ impl State {
         if !operation.has_not_begun() {
             return;
         }
-        let sent = self.present_positions(step).map(|(upstream, positions, writer)| {
+        let (run, write) = (step.run, step.write);
+        let sent = self.present_positions(run, write).map(|(upstream, mut positions, writer)| {
+            let mut further = Vec::new();
+            if let Some(first) = self.first_positions_of_body(run, write) {
+                further = positions.body_items(operation.resource.as_str(), first, self.database_of());
+            } else if self.positions_of_invocation(run, write).is_some_and(Positions::has_direct_reads) {
+                further.push(CHECKED_READS.into());
+            }
             Box::new(SentPositions {
                 upstream,
-                header: positions.header(writer, self.features().keeps_latest_versions()),
+                header: positions.header_with(writer, self.features().keeps_latest_versions(), &further),
                 is_empty: positions.is_empty(),
             })
         });

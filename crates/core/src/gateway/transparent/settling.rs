@@ -63,6 +63,12 @@ impl State {
                 let is_pending =
                     matches!(effect, Some(AttemptEffect::Written(written)) if written.is_pending);
                 let has_other_copy = call.attempts.len() > 1 && !is_final;
+                if let Some(invocation) = call.invocation {
+                    let owner = (&operation.tenant, record.run);
+                    self.gateway.end_invocation(owner, invocation.reader, operation.state == Succeeded);
+                } else {
+                    self.follow_guard_verdict(&operation, call);
+                }
                 self.end_write(&operation, record, (has_other_copy, is_pending), apply);
             }
             AwaitingApproval | Queued | _ => self.leave_write_queue(id, apply),

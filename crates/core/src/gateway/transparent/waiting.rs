@@ -60,6 +60,8 @@ impl State {
             | WriteCause::OwnChange(_)
             | WriteCause::OtherResponse(_)
             | WriteCause::EarlierCopy(_)
+            | WriteCause::EarlierCommand(_)
+            | WriteCause::OfCall(..)
             | WriteCause::SameBody(_)
             | WriteCause::LeaseLost(..) => None,
         }

@@ -91,6 +91,7 @@ impl<'a> Call<'a> {
             base_url: None,
             has_own_credential: false,
             read_positions: None,
+            invocation: None,
             upstream_key: None,
             has_invocation_key: head.headers.contains_key("amz-sdk-invocation-id"),
             version: None,

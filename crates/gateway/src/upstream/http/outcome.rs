@@ -41,10 +41,11 @@ pub(in crate::upstream) fn classify(
     if outcome == Succeeded {
         return response.test(&declared.body).unwrap_or(Succeeded);
     }
-    // A freeze or a new policy has reached the guard while the write was on its way.
+    // A freeze or a new policy has reached the guard while the write was on its way, or the guard has rolled it back.
     if is_guarded && status == 503 {
         let problem = json_of(response);
-        if problem["error"] == ErrorCode::Busy.as_str() && problem["field"] == "grant" {
+        let is_unapplied = problem["field"] == "grant" || problem["applied"] == "no";
+        if problem["error"] == ErrorCode::Busy.as_str() && is_unapplied {
             return NoEffect;
         }
     }
@@ -156,11 +157,17 @@ mod tests {
             [503, 200].map(|status| classify(&declared, false, &response(status, ""))),
             [NoEffect, Unknown]
         );
-        let frozen = response(503, r#"{"error": "busy", "field": "grant"}"#);
-        assert_eq!(
-            [true, false].map(|guarded| classify(&Statuses::default(), guarded, &frozen)),
-            [NoEffect, Unknown]
-        );
+        for (member, outcome) in [
+            (r#""field": "grant""#, NoEffect),
+            (r#""applied": "no""#, NoEffect),
+            (r#""status": 503"#, Unknown),
+        ] {
+            let busy = response(503, &format!(r#"{{"error": "busy", {member}}}"#));
+            assert_eq!(
+                [true, false].map(|guarded| classify(&Statuses::default(), guarded, &busy)),
+                [outcome, Unknown]
+            );
+        }
         for (error, outcome) in
             [("stale_fence", NoEffect), ("outcome_unknown", Unknown), ("stale_version", Failed)]
         {

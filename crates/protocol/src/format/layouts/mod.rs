@@ -169,6 +169,7 @@ record_layout!(with_json GatewayStatus {
         4 => read_positions since 15,
         5 => guard since 15,
         6 => tool_calls since 18,
+        7 => is_conflict_final since 18,
     }
     omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits, lookup_grant }
 });
@@ -187,6 +188,7 @@ record_layout!(with_json GatewayWrite {
         5 => review since 10,
         6 => commits since 11,
         7 => positions_of since 15,
+        8 => invocation since 18,
     }
 });
 
@@ -204,19 +206,20 @@ record_layout!(with_json CheckRules {
         2 => repeats_reads since 18,
         3 => may_follow_listing since 18,
         4 => keeps_no_copy since 18,
+        5 => patch_body since 18,
     }
 });
 
 #[cfg(feature = "json")]
 record_layout!(with_json Observation {
     released { resource, kind, state, [tool], groups, covers_parts, is_shown }
-    tagged { 1 => tool_result since 18 }
+    tagged { 1 => tool_result since 18, 2 => invocation since 18 }
 });
 
 #[cfg(feature = "json")]
 record_layout!(with_json Inspection {
     released { [version], depth, objects, pin, skipped }
-    tagged { 1 => tool_results since 18 }
+    tagged { 1 => tool_results since 18, 2 => changed_members since 18 }
 });
 
 #[cfg(feature = "json")]

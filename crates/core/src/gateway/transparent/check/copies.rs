@@ -39,9 +39,20 @@ fn overlapped_last_read(run: RunId, copies: &Copies, changes: &[ChangeRecord]) -
     changes.len() <= usize::from(copies.overlapping_writes) && changes.iter().all(|it| it.change.run != run)
 }
 
+/// Whether a write changes only members that still have the value from `source`, the state behind its body.
+fn keeps_other_changes(write: &Candidate<'_>, position: u16, source: Option<&StoredState>) -> bool {
+    let members = write.inspection.filter(|_| position == 0).and_then(|it| it.changed_members.as_deref());
+    let Some((members, found)) = members.zip(write.inspected(position)) else { return false };
+    let current = StoredState::from(&found.state);
+
+    let source = source.filter(|source| source.has_comparable_fields(&current));
+    let is_unchanged = |field| source.is_some_and(|source| source.field(field) == current.field(field));
+    FieldKey::of_all(members).into_iter().all(is_unchanged)
+}
+
 impl State {
     /// Whether a run works for an agent's job, whose conversations are checked against their own reads.
-    pub(super) fn has_conversations(&self, run: RunId) -> bool {
+    pub(in crate::gateway::transparent) fn has_conversations(&self, run: RunId) -> bool {
         self.job_of(run).is_some_and(|(_, history)| history.reads.has_windows || history.reads.tool.is_some())
     }
 
@@ -240,7 +251,7 @@ impl State {
             if record.reach == Reach::Below {
                 return replaces_all && record.version > basis.version && !is_unchanged;
             }
-            overlaps && (is_parallel || (replaces_all && copies.has_action))
+            overlaps && (is_parallel || copies.has_invocation_write || (replaces_all && copies.has_action))
         };
         let run = write.owner.1;
         let may_be_older = !rules.keeps_no_copy && self.has_parallel_copies(run, &copies);
@@ -281,15 +292,28 @@ impl State {
         })
     }
 
-    /// Returns the position of an object for which this write's body was rejected before the run had seen the change.
+    /// Returns the position of an object for which this write's body was rejected before the run had seen a change that
+    /// the body could overwrite.
     pub(super) fn find_stale_body(&self, write: &Candidate<'_>) -> Option<u16> {
-        // A job that has pinned a read has drafted its change again, or the check of that pin would have failed.
-        let (run, body) = (write.owner.1, write.rules.edit.body?);
-        if self.has_conversations(run) || !self.job_bases(run, &write.objects, write.rules).is_empty() {
-            return None;
-        }
+        let body = write.rules.body().filter(|_| write.checks_body)?;
+        let is_stale = |(position, basis): &&(u16, Basis)| {
+            let copies = self.copies_of(write.owner.1, basis);
+            copies.stale_bodies().contains(&body)
+                && !keeps_other_changes(write, *position, copies.source_of(body))
+        };
+        write.bases.iter().find(is_stale).map(|(position, _)| *position)
+    }
 
-        let is_stale = |basis| self.copies_of(run, basis).stale_bodies().contains(&body);
-        write.bases.iter().find(|(_, basis)| is_stale(basis)).map(|(position, _)| *position)
+    /// Returns the state from which a rejected write was built. `has_seen` is whether its run had read the present one.
+    pub(super) fn source_of_body(&self, write: &Candidate<'_>, position: u16, has_seen: bool) -> StoredState {
+        let state = if has_seen {
+            write.inspected(position).map(|found| StoredState::from(&found.state))
+        } else {
+            // The run's own write has moved the basis past the copy of another task.
+            let is_copy = |basis: &&Basis| self.find_own_change(write, (position, basis), false).is_none();
+            let is_known = |basis: &&Basis| basis.state_version <= basis.version || basis.is_written;
+            write.bases_at(position).next().filter(is_copy).filter(is_known).map(|basis| basis.state.clone())
+        };
+        state.filter(|state| !state.fields().is_empty()).unwrap_or_default()
     }
 }

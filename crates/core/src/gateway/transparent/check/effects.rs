@@ -130,11 +130,14 @@ impl State {
         let is_checked = write.is_some_and(|write| write.rules.read_check != ReadCheck::Off);
         let has_passed = is_checked && operation.state == OperationState::Succeeded;
         let is_partial = is_structured(rules, written);
+        let invocation = call.and_then(|call| call.invocation);
 
         let version = self.gateway.changes_mut().advance();
         let change = Change { operation: operation.id, run, at: apply.wall };
         for (position, resource) in objects_of(rules, operation.resources()).into_iter().enumerate() {
             let mut bases = self.bases_of(run, resource, rules);
+            let of_invocation =
+                invocation.map(|it| self.bases_of(it.reader, resource, rules)).unwrap_or_default();
             let record = ChangeRecord {
                 version,
                 change,
@@ -144,7 +147,8 @@ impl State {
                 is_informed: !is_checked || bases.iter().any(|basis| basis.is_informed),
                 state: written.states.get(position).map(Into::into).unwrap_or_default(),
                 altered: written.altered.as_deref().map(|names| FieldKey::of_all(names).into()),
-                follows_read: self.features().tracks_copies() && is_edit(rules, &bases),
+                follows_read: self.features().tracks_copies()
+                    && (is_edit(rules, &bases) || is_edit(rules, &of_invocation)),
             };
 
             // A new member does not advance the basis of its collection. A push advances that of its repository, below.
@@ -161,15 +165,28 @@ impl State {
                     let tool_calls = basis.tool_calls.after_write(&written.tool_results);
                     Basis { tool_calls, ..basis_after_write(basis, &record, replaces_all) }
                 };
-                if is_checked && !rules.kind.is_conditional() {
+                if is_checked && !rules.kind.is_conditional() && invocation.is_none_or(|it| it.uses_drafts) {
                     self.advance_pins(run, resource, advanced);
                 } else {
                     let advanced = |pin| basis_after_write(pin, &record, false);
-                    self.advance_current_pins(run, resource, (&bases, version), advanced);
+                    // The serials of an invocation are not those of its run.
+                    let read: Vec<_> =
+                        of_invocation.iter().map(|it| Basis { serial: 0, ..it.clone() }).collect();
+                    let checked = if invocation.is_some() { &read } else { &bases };
+                    let is_partial = record.altered.is_some();
+                    self.advance_current_pins(run, resource, (checked, version, is_partial), advanced);
                 }
                 for basis in bases {
-                    let copies = copies_after_write(&basis, &record, rules, has_passed);
+                    let mut copies = copies_after_write(&basis, &record, rules, has_passed);
+                    copies.has_invocation_write |= invocation.is_some();
                     self.gateway.bases_mut().put_object(owner, resource, Basis { copies, ..advanced(basis) });
+                }
+                // A resend must not conflict with this copy.
+                if let Some(invocation) = invocation {
+                    for basis in of_invocation {
+                        let basis = Basis { version, ..basis_after_unknown_outcome(basis, version) };
+                        self.gateway.bases_mut().put_object((owner.0, invocation.reader), resource, basis);
+                    }
                 }
                 if rules.extent == Extent::Container {
                     self.gateway.clear_states_below(owner, resource);

@@ -14,7 +14,7 @@ use crate::{
 use alloc::{collections::BTreeMap, vec::Vec};
 use ringfence_protocol::{
     ResourceId, RunId,
-    gateway::{CheckRules, Extent},
+    gateway::{CheckRules, Extent, GatewayWrite},
 };
 
 /// Returns the last read within some windows. Each MCP tool has its own, of which all but the newest count as probes.
@@ -35,10 +35,27 @@ fn last_reads(reads: &[Basis], windows: &[(u64, u64)]) -> Vec<Basis> {
 }
 
 impl State {
-    /// Returns the pins of the steps that a run has replayed, and the reads of its running tool call's conversation.
+    /// Returns the marks of the drafts that apply to a write.
+    pub(in crate::gateway::transparent) fn pins_of(&self, run: RunId, write: &GatewayWrite) -> Vec<u64> {
+        let Some((worker, history)) = self.job_of(run) else { return Vec::new() };
+        let pins = history.reads.pins.values().copied();
+
+        match write.invocation.as_ref().filter(|_| self.reader_of_write(run, write).is_some()) {
+            None => pins.collect(),
+            Some(invocation) if !invocation.uses_drafts => Vec::new(),
+            // An invocation always reads again, so the drafts that this attempt has just run bind it too.
+            Some(_) => {
+                let called = history.entries.values().filter(|it| it.view.called_in == Some(worker.attempt));
+                pins.chain(called.filter_map(|entry| entry.pin)).collect()
+            }
+        }
+    }
+
+    /// Returns the reads at the marks `pins`, and those of the conversation of a run's running tool call.
     pub(super) fn job_bases(
         &self,
         run: RunId,
+        pins: &[u64],
         objects: &[&ResourceId],
         rules: &CheckRules,
     ) -> Vec<(u16, Basis)> {
@@ -51,7 +68,7 @@ impl State {
                 continue;
             }
 
-            let pinned = reads.pins.values().flat_map(|mark| last_reads(&saved, &[(0, *mark)]));
+            let pinned = pins.iter().flat_map(|mark| last_reads(&saved, &[(0, *mark)]));
             let seen = reads
                 .tool
                 .iter()
@@ -100,19 +117,20 @@ impl State {
     }
 
     /// A write with its own condition is not compared with the pins, so it must not hide a change that one has missed.
-    /// `bases` are the run's from before that write.
+    /// `bases` are those of its writer from before it. `is_partial` is whether it has altered only some fields.
     pub(super) fn advance_current_pins(
         &mut self,
         run: RunId,
         object: &ResourceId,
-        (bases, version): (&[Basis], u64),
+        (bases, version, is_partial): (&[Basis], u64, bool),
         advanced: impl Fn(Basis) -> Basis,
     ) {
         let Some((worker, history)) = self.job_of(run) else { return };
         let has_windows = history.reads.has_windows;
+        let merges_fields = is_partial || !self.features().keeps_stale_pins();
         let next = |pin: Basis| {
             let is_current = bases.iter().any(|basis| basis.serial == pin.serial || basis.state == pin.state);
-            if !is_current && pin.state.fields().is_empty() {
+            if !is_current && (pin.state.fields().is_empty() || !merges_fields) {
                 return Basis { state_version: version, ..pin };
             }
             if has_windows { pin } else { advanced(pin) }

@@ -7,6 +7,7 @@ mod conflicts;
 mod copies;
 mod effects;
 mod inheritance;
+mod invocations;
 mod jobs;
 mod lookup;
 mod observations;
@@ -205,15 +206,40 @@ impl State {
         step: &Step<'a>,
         rules: &'a CheckRules,
         objects: Vec<&'a ResourceId>,
-        mut bases: Vec<(u16, Basis)>,
+        mut of_run: Vec<(u16, Basis)>,
     ) -> Result<Candidate<'a>, Refusal> {
-        bases.extend(self.job_bases(step.run, &objects, rules));
+        let mut bases = self.invocation_bases(step, &objects, rules);
+        let invocation_bases = bases.len();
+        of_run.retain(|(position, _)| {
+            bases.iter().all(|(own, it)| own != position || it.read_version.is_none())
+        });
+        bases.append(&mut of_run);
+
+        let of_job = self.job_bases(step.run, &self.pins_of(step.run, step.write), &objects, rules);
+        // A job that has pinned a read has drafted its change again, or the check of that pin would have failed.
+        let has_decided_again =
+            !of_job.is_empty() || self.has_conversations(step.run) || step.write.invocation.is_some();
+        let leaves_body_to_guard = self.features().compares_rejected_bodies()
+            && (step.write.claim.read_positions.is_some()
+                || self.first_positions_of_body(step.run, step.write).is_some());
+        bases.extend(of_job);
+
         let owner = (step.context.subject.tenant()?, step.run);
         let is_current = |version| {
             objects.iter().all(|it| self.changes_since(owner, it, rules.extent, version).is_empty())
         };
         let inspection = step.write.inspection.as_ref().filter(|it| it.version.is_none_or(is_current));
-        Ok(Candidate { owner, rules, objects, bases, inspection, is_undo: step.write.claim.undo.is_some() })
+        Ok(Candidate {
+            owner,
+            reader: self.reader_of_write(step.run, step.write),
+            rules,
+            objects,
+            bases,
+            invocation_bases,
+            inspection,
+            is_undo: step.write.claim.undo.is_some(),
+            checks_body: !(has_decided_again || leaves_body_to_guard),
+        })
     }
 
     /// Checks a write before its claim, so that no approver is asked about a stale one. The inspection is also a probe,
@@ -233,6 +259,7 @@ impl State {
         let objects = objects_of(&rules, resources);
         let bases = self.current_bases(step.run, &objects, &rules);
         let write = self.candidate(step, &rules, objects, bases)?;
+        self.check_invocation(step, &write, None)?;
         check_required_reads(step, &write, None)?;
         if !step.is_checked() {
             return Ok(None);
@@ -288,8 +315,16 @@ impl State {
         let rules = step.check_rules();
         let objects = objects_of(&rules, operation.resources());
         let bases = self.captured_bases(step, operation, &objects, &rules);
-        let write = self.candidate(step, &rules, objects, bases)?;
+        let mut write = self.candidate(step, &rules, objects, bases)?;
+        self.check_invocation(step, &write, Some(operation))?;
         check_required_reads(step, &write, Some(id))?;
+
+        // As for a run, a resend must not conflict with its own first copy.
+        if !operation.has_not_begun() && rules.edit.is_partial_view {
+            for (_, basis) in &mut write.bases[..write.invocation_bases] {
+                basis.state = StoredState::Unknown;
+            }
+        }
 
         // The first copy may have changed the object, so a resend keeps its pin instead.
         if !step.is_checked() || self.gateway.has_pinned_copy(operation) {

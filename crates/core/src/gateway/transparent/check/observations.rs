@@ -112,6 +112,10 @@ impl State {
         }
 
         for observation in items {
+            if let Some(id) = &observation.invocation {
+                self.observe_for_invocation((tenant, *run), id, *version, observation);
+                continue;
+            }
             if let ReadKind::Positions { upstream, header } = &observation.kind {
                 self.record_positions(
                     *run,
@@ -127,7 +131,7 @@ impl State {
 
     /// Applies one read, probe or listing to the bases of a run.
     pub(super) fn observe(&mut self, owner: Owner<'_>, version: u64, observation: &Observation) {
-        let Observation { resource, kind, state, tool, groups, covers_parts, is_shown, tool_result } =
+        let Observation { resource, kind, state, tool, groups, covers_parts, is_shown, tool_result, .. } =
             observation;
         let run = owner.1;
         let listing = if let ReadKind::Listing { prefix, is_shallow } = kind {

@@ -9,10 +9,11 @@ use crate::{
         },
     },
     state::State,
+    upgrade::features::Features,
 };
 use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
 use ringfence_protocol::{
-    ResourceId, Timestamp,
+    ResourceId, RunId, Timestamp,
     api::{ChangeOrigin, UnseenChange, WriteCheck},
     gateway::{
         CheckRules, CheckStatus, GatewayStatus, InspectedObject, Inspection, InspectionDepth,
@@ -28,13 +29,19 @@ const MAX_UNIX_S: u64 = 221_845_392_000;
 /// A write, and everything that is known about its objects.
 pub(super) struct Candidate<'a> {
     pub(super) owner: Owner<'a>,
+    /// The ID under which the write's invocation has read, if it has `Ringfence-Call`.
+    pub(super) reader: Option<RunId>,
     pub(super) rules: &'a CheckRules,
     pub(super) objects: Vec<&'a ResourceId>,
     /// The bases, each with the position of its object.
     pub(super) bases: Vec<(u16, Basis)>,
+    /// The number of bases, from the first, that are the invocation's.
+    pub(super) invocation_bases: usize,
     pub(super) inspection: Option<&'a Inspection>,
     /// Whether the write belongs to an undo, which has read its objects by itself.
     pub(super) is_undo: bool,
+    /// Whether a body that was rejected earlier can still come from the same copy, and no guard compares it.
+    pub(super) checks_body: bool,
 }
 
 pub(super) enum Verdict {
@@ -71,11 +78,19 @@ enum Rule {
     OtherResult,
 }
 
-struct Finding<'a> {
-    position: u16,
+pub(super) struct Finding<'a> {
+    pub(super) position: u16,
     tool: Option<&'a str>,
     rule: Rule,
-    conflict: Conflict,
+    pub(super) conflict: Conflict,
+    /// Whether the basis is that of the write's invocation.
+    pub(super) is_of_invocation: bool,
+}
+
+impl<'a> Finding<'a> {
+    const fn of_run(position: u16, tool: Option<&'a str>, rule: Rule, conflict: Conflict) -> Self {
+        Self { position, tool, rule, conflict, is_of_invocation: false }
+    }
 }
 
 impl<'a> Candidate<'a> {
@@ -91,15 +106,20 @@ impl<'a> Candidate<'a> {
 }
 
 /// Returns the positions of the objects whose inspection could change the verdict, or all with `inspects_all`.
-fn objects_to_inspect(write: &Candidate<'_>, findings: &[Finding<'_>], inspects_all: bool) -> BTreeSet<u16> {
+fn objects_to_inspect(
+    write: &Candidate<'_>,
+    findings: &[Finding<'_>],
+    inspects_all: bool,
+    features: Features,
+) -> BTreeSet<u16> {
     // A partial view cannot dismiss the change of another run.
     let is_final =
         |finding: &Finding<'_>| finding.rule == Rule::UnseenChange && finding.conflict.is_after_read;
     if write.rules.edit.is_partial_view && findings.iter().any(is_final) {
-        // It can only name the changed fields. A deletion would pass if the view had become a 404.
+        // It can only name the changed fields.
+        let is_described = write.rules.kind != WriteKind::Delete || features.explains_stale_deletions();
         let has_fields = |basis: &Basis| matches!(basis.state, StoredState::Fields(..)) && !basis.is_guess;
-        let described =
-            write.bases.iter().filter(|(_, it)| has_fields(it) && write.rules.kind != WriteKind::Delete);
+        let described = write.bases.iter().filter(|(_, it)| has_fields(it) && is_described);
         return described.map(|(position, _)| *position).collect();
     }
 
@@ -140,7 +160,7 @@ impl State {
         let rules = write.rules;
         let mut findings = self.collect_findings(write);
 
-        let wanted = objects_to_inspect(write, &findings, inspects_all);
+        let wanted = objects_to_inspect(write, &findings, inspects_all, self.features());
         let depth =
             if findings.is_empty() { rules.max_depth.min(InspectionDepth::State) } else { rules.max_depth };
         let inspected_depth = write.inspection.map_or(InspectionDepth::None, |inspection| inspection.depth);
@@ -166,14 +186,29 @@ impl State {
         let is_rejected =
             rules.rejects_unseen || findings.first().is_some_and(|it| it.conflict.is_after_read);
         if is_rejected && let Some(change) = check.unseen_change.take() {
-            let is_shown = self.has_shown_change(write, &findings[0]);
+            let shown = self.basis_before_shown_change(write, &findings[0]);
+            let is_shown = shown.is_some();
+            let start_version = self.gateway.commands().start_version(write.owner.1);
+            let is_of_earlier_command = shown.is_some_and(|basis| {
+                basis.version.max(basis.state_version) < start_version
+                    && basis.copies.last_read >= start_version
+            });
             // After a listing, no change is known, so the same body must pass once the run has read the object.
             for finding in findings.iter().filter(|finding| finding.rule != Rule::OnlyListed) {
+                if finding.is_of_invocation {
+                    self.note_invocation_conflict(write, finding.position);
+                    continue;
+                }
                 self.mark_rejected(write, finding);
                 self.note_stale_pins(write, finding.position, matches!(finding.rule, Rule::OwnChange(_)));
             }
             let resource = change.resource.clone();
             let cause = match findings[0].rule {
+                Rule::ReadRequired | Rule::OnlyListed => WriteCause::Unread,
+                _ if write.reader.is_some() => {
+                    WriteCause::OfCall(Box::new(change), write.call_conflict(&findings))
+                }
+                Rule::UnseenChange if is_of_earlier_command => WriteCause::EarlierCommand(Box::new(change)),
                 Rule::UnseenChange if is_shown => WriteCause::EarlierCopy(Box::new(change)),
                 Rule::UnseenChange
                     if rules.edit.is_partial_view && change.origin == ChangeOrigin::Outside =>
@@ -183,7 +218,6 @@ impl State {
                 Rule::UnseenChange => WriteCause::Unseen(Box::new(change)),
                 Rule::OwnChange(change) => WriteCause::OwnChange(change),
                 Rule::UnreadEdit => WriteCause::NeverRead(Box::new(change), write.owner.1),
-                Rule::ReadRequired | Rule::OnlyListed => WriteCause::Unread,
                 Rule::OtherResult => WriteCause::OtherResponse(Box::new(change)),
             };
             return Verdict::Reject(resource, cause);
@@ -201,15 +235,21 @@ impl State {
         Verdict::Pass(check)
     }
 
-    /// Whether a read has shown the run a change, without advancing the basis.
-    fn has_shown_change(&self, write: &Candidate<'_>, finding: &Finding<'_>) -> bool {
+    /// Returns the basis of a finding, if a read has shown the run its change without advancing it.
+    fn basis_before_shown_change<'a>(
+        &self,
+        write: &'a Candidate<'_>,
+        finding: &Finding<'_>,
+    ) -> Option<&'a Basis> {
         let mut bases = write
             .bases
             .iter()
             .filter(|(own, it)| *own == finding.position && it.tool.as_deref() == finding.tool);
-        self.features().tracks_copies()
-            && matches!(finding.conflict.origin, ChangeOrigin::Run | ChangeOrigin::Outside)
-            && bases.any(|(own, it)| self.has_seen_current(write, *own, &it.copies))
+        let is_change = self.features().tracks_copies()
+            && matches!(finding.conflict.origin, ChangeOrigin::Run | ChangeOrigin::Outside);
+        bases
+            .find(|(own, it)| is_change && self.has_seen_current(write, *own, &it.copies))
+            .map(|(_, basis)| basis)
     }
 
     fn collect_findings<'a>(&self, write: &'a Candidate<'_>) -> Vec<Finding<'a>> {
@@ -218,7 +258,7 @@ impl State {
             for (position, resource) in (0..).zip(write.objects.iter().copied()) {
                 let Some(found) = write.inspected(position) else { continue };
                 if let Some(conflict) = self.find_push_conflict(write.owner, (repository, resource), found) {
-                    findings.push(Finding { position, tool: None, rule: Rule::UnseenChange, conflict });
+                    findings.push(Finding::of_run(position, None, Rule::UnseenChange, conflict));
                 }
             }
             return findings;
@@ -230,8 +270,9 @@ impl State {
             found
                 .is_some_and(|it| self.target_of_move(write.owner, write.rules, &write.objects, it).is_some())
         };
-        for (position, basis) in write.bases.iter().filter(|(position, _)| !is_moved(*position)) {
-            findings.extend(self.finding_of_basis(write, *position, basis));
+        for (index, (position, basis)) in write.bases.iter().enumerate().filter(|(_, it)| !is_moved(it.0)) {
+            let reader = write.reader.filter(|_| index < write.invocation_bases);
+            findings.extend(self.finding_of_basis(write, (*position, basis), reader));
         }
 
         if self.features().tracks_copies() {
@@ -243,30 +284,28 @@ impl State {
         for (position, basis) in write.bases_with_calls() {
             if write.changed_calls(basis).next().is_some() {
                 let (position, tool) = (*position, basis.tool.as_deref());
-                findings.push(Finding {
-                    position,
-                    tool,
-                    rule: Rule::OtherResult,
-                    conflict: Conflict::OUTSIDE,
-                });
+                findings.push(Finding::of_run(position, tool, Rule::OtherResult, Conflict::OUTSIDE));
             }
         }
         findings
     }
 
+    /// `reader` is set for a basis of the write's invocation.
     fn finding_of_basis<'a>(
         &self,
         write: &Candidate<'_>,
-        position: u16,
-        basis: &'a Basis,
+        (position, basis): (u16, &'a Basis),
+        reader: Option<RunId>,
     ) -> Option<Finding<'a>> {
-        let conflict = self.find_conflict(
-            write.owner,
-            write.object(position),
-            basis,
-            write.rules,
-            write.inspected(position),
-        );
+        let (owner, rules) = ((write.owner.0, reader.unwrap_or(write.owner.1)), write.rules);
+        let find = |found| self.find_conflict(owner, write.object(position), basis, rules, found);
+
+        // A partial view that has become a 404 does not prove that another run has left nothing to delete.
+        let doubts_view = self.features().explains_stale_deletions()
+            && rules.edit.is_partial_view
+            && rules.kind == WriteKind::Delete;
+        let conflict = find(write.inspected(position))
+            .or_else(|| doubts_view.then(|| find(None)).flatten().filter(|it| it.is_after_read));
         let is_outside = conflict.as_ref().is_some_and(|it| it.origin == ChangeOrigin::Outside);
 
         let (rule, conflict) = match (conflict, self.find_own_change(write, (position, basis), is_outside)) {
@@ -274,7 +313,13 @@ impl State {
             (_, Some(change)) => (Rule::OwnChange(change), Conflict::STRICT),
             (conflict, None) => (Rule::UnseenChange, conflict?),
         };
-        Some(Finding { position, tool: basis.tool.as_deref(), rule, conflict })
+        Some(Finding {
+            position,
+            tool: basis.tool.as_deref(),
+            rule,
+            conflict,
+            is_of_invocation: reader.is_some(),
+        })
     }
 
     fn finding_without_read(&self, write: &Candidate<'_>, position: u16) -> Option<Finding<'static>> {
@@ -291,19 +336,11 @@ impl State {
         } else {
             return None;
         };
-        Some(Finding { position, tool: None, rule, conflict })
+        Some(Finding::of_run(position, None, rule, conflict))
     }
 
-    /// Describes the first finding, and counts the others.
-    fn describe_unseen_change(
-        &self,
-        write: &Candidate<'_>,
-        findings: &[Finding<'_>],
-    ) -> Option<UnseenChange> {
-        let Finding { position, conflict, rule, .. } = findings.first()?;
-        let resource = write.object(*position);
-        let found = write.inspected(*position);
-
+    /// Names the writer of a conflicting change.
+    pub(super) fn describe_conflict(&self, resource: &ResourceId, conflict: &Conflict) -> UnseenChange {
         let mut change = UnseenChange::new(resource.clone(), conflict.origin);
         if let Some(made) = conflict.change {
             change.run = Some(made.run);
@@ -317,7 +354,21 @@ impl State {
             let is_related =
                 |own: &&ResourceId| is_at_or_above(own, resource) || is_at_or_above(resource, own);
             change.written = written.and_then(|operation| operation.resources().find(is_related)).cloned();
-        } else if conflict.origin == ChangeOrigin::Outside {
+        }
+        change
+    }
+
+    /// Describes the first finding, and counts the others.
+    fn describe_unseen_change(
+        &self,
+        write: &Candidate<'_>,
+        findings: &[Finding<'_>],
+    ) -> Option<UnseenChange> {
+        let Finding { position, conflict, rule, .. } = findings.first()?;
+        let found = write.inspected(*position);
+
+        let mut change = self.describe_conflict(write.object(*position), conflict);
+        if conflict.change.is_none() && conflict.origin == ChangeOrigin::Outside {
             let modified_s = found.and_then(|found| found.modified_s).filter(|seconds| *seconds < MAX_UNIX_S);
             change.at = modified_s.map(|seconds| Timestamp::from_unix_ms(seconds * 1000));
         }
@@ -372,10 +423,13 @@ impl State {
         let mut captured = write.bases.iter().filter(|(own, _)| *own == finding.position);
         let has_seen = captured.any(|(own, it)| self.may_have_seen_current(write, *own, &it.copies));
         basis.copies.add_write();
-        match rules.edit.body {
+        match rules.body() {
             Some(body) if has_seen => basis.copies.add_informed_body(body),
             Some(body) => basis.copies.add_stale_body(body),
             None => {}
+        }
+        if let Some(body) = rules.body().filter(|_| self.features().compares_rejected_bodies()) {
+            basis.copies.add_source(body, self.source_of_body(write, finding.position, has_seen));
         }
         let rejected = Basis { is_rejected: true, follows_conflict: true, ..basis };
         self.gateway.bases_mut().put_object(write.owner, resource, rejected);

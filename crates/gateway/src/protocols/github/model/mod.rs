@@ -175,6 +175,7 @@ async fn read_issue(reader: Reader<'_>, issue: &str) -> Result<Found, Problem> {
 
     let state = fields.as_ref().map(Fields::state).unwrap_or_default();
     Ok(Found {
+        changed_members: None,
         doubt: None,
         object: InspectedObject { state, modified_s, ..InspectedObject::default() },
         pin: None,

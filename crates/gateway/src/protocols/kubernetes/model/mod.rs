@@ -107,7 +107,7 @@ async fn read_object(reader: Reader<'_>) -> Result<Found, Problem> {
 
     // Only a deletion is pinned.
     if reader.call().method != Method::DELETE {
-        return Ok(Found { object, pin: None, fields, doubt: None });
+        return Ok(Found { changed_members: None, object, pin: None, fields, doubt: None });
     }
 
     // An object that is terminating is as good as gone.
@@ -116,7 +116,13 @@ async fn read_object(reader: Reader<'_>) -> Result<Found, Problem> {
         debug!("the deletion alters nothing: the object is already terminating");
         object.altered = Some(Vec::new());
     }
-    Ok(Found { object, pin: metadata["uid"].as_str().map(str::to_owned), fields, doubt: None })
+    Ok(Found {
+        changed_members: None,
+        object,
+        pin: metadata["uid"].as_str().map(str::to_owned),
+        fields,
+        doubt: None,
+    })
 }
 
 /// Sends the write as a dry run.
