@@ -8,6 +8,7 @@
 mod clients;
 mod fakes;
 mod oracle;
+mod progress;
 mod recording;
 mod schedule;
 mod site;

@@ -106,6 +106,11 @@ impl<F: Fake> Site<F> {
         self.upstream.lock().unwrap()
     }
 
+    /// Runs a command of the scenario language that prints nothing.
+    pub(super) async fn command(&mut self, command: &str) {
+        assert_eq!(self.testbed.step(command, &[]).await, [""; 0], "{command}");
+    }
+
     pub(super) async fn send(&self, run: usize, mut request: Message) -> Message {
         request.start = request.start.replacen(" /", " /api/", 1);
         request.default_header("Authorization", &format!("Bearer {}", self.testbed.credentials[RUNS[run]]));

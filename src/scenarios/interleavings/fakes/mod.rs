@@ -3,6 +3,7 @@ pub(super) mod git;
 pub(super) mod github;
 pub(super) mod kubernetes;
 pub(super) mod s3;
+pub(super) mod tickets;
 
 use crate::scenarios::message::Message;
 use rand::{RngExt, rngs::StdRng};
