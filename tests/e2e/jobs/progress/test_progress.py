@@ -41,7 +41,7 @@ IN_CI = (
     "rust-loop-job-guard",
     "rust-call-lease-guard",
     "python-agent-job-guard",
-    "typescript-loop-lease-gateway",
+    "python-loop-lease-gateway",
     "python-call-job-gateway",
 )
 FIRST_SEED, END_SEED = map(int, os.environ.get("RINGFENCE_HISTORY_SEEDS", "2-8").split("-"))
