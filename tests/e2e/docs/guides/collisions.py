@@ -1,4 +1,4 @@
-"""Runs `update` from the Python guard's guide against collisions. Each writer adds its digit to a price."""
+"""Runs `discount` from the Python guard's guide against collisions. Each price starts at 1,000 cents."""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -7,78 +7,59 @@ from contextlib import contextmanager
 
 import httpx
 import ringfence
-from discount import SHOP, URL, ann, update  # type: ignore[import-not-found]
-
-ANN, BOT, SECOND = 1, 10, 100
+from discount import SHOP, URL, ann, discount  # type: ignore[import-not-found]
 
 
 def create(client: httpx.Client) -> str:
-    return f"/products/{client.post('/products', json={'cents': 0}).raise_for_status().json()}"
+    return f"/products/{client.post('/products', json={'cents': 1000}).raise_for_status().json()}"
 
 
-def edit_as_ann(path: str) -> None:
-    ann.put(path, json={"cents": ann.get(path).json()["cents"] + ANN}).raise_for_status()
+def double_as_ann(path: str) -> None:
+    ann.put(path, json={"cents": ann.get(path).json()["cents"] * 2}).raise_for_status()
 
 
-def adding(digit: int, *meanwhile: Callable[[], object]) -> Callable[[int, object], int]:
-    """Return a `decide` whose calls first run these actions, one each."""
-    actions = list(meanwhile)
+def after_the_next_read(bot: httpx.Client, action: Callable[[], object]) -> None:
+    def hook(response: httpx.Response) -> None:
+        bot.event_hooks["response"].clear()
+        action()
 
-    def decide(cents: int, rereads: object) -> int:
-        if actions:
-            actions.pop(0)()
-        return cents + digit
-
-    return decide
+    bot.event_hooks["response"].append(hook)
 
 
 @contextmanager
-def new_run() -> Iterator[httpx.Client]:
+def new_run() -> Iterator[tuple[ringfence.Lease, Callable[[], httpx.Client]]]:
     with ringfence.Client() as client, client.run("collide") as run, run.lease([SHOP], wait=60) as lease:
         headers, auth = {"Authorization": "Bearer bot-token"}, ringfence.GuardAuth(lease)
-        with httpx.Client(base_url=URL, headers=headers, auth=auth, timeout=60) as bot:
-            yield bot
+        yield lease, lambda: httpx.Client(base_url=URL, headers=headers, auth=auth, timeout=60)
 
 
-def read_after_the_edit(other: str | None) -> None:
-    """Without `other`, the agent reads the product itself again."""
+def read_again_after_the_edit() -> None:
+    """The second read does not excuse a price that is built on the first."""
     path = create(ann)
-    with new_run() as bot:
-
-        def collide() -> None:
-            edit_as_ann(path)
-            bot.get(other or path).raise_for_status()
-
-        update(bot, path, adding(BOT, collide))
+    with new_run() as (lease, connect), connect() as bot:
+        after_the_next_read(bot, lambda: (double_as_ann(path), bot.get(path)))
+        lease.retry_on_conflict(discount, bot, path)
 
 
 def edit_after_a_create() -> None:
-    with new_run() as bot:
+    with new_run() as (lease, connect), connect() as bot:
         path = create(bot)
-        update(bot, path, adding(BOT, lambda: edit_as_ann(path)))
+        after_the_next_read(bot, lambda: double_as_ann(path))
+        lease.retry_on_conflict(discount, bot, path)
 
 
-def save_an_old_copy_in_a_second_thread(has_edit: bool) -> None:
-    path, has_read, may_save = create(ann), threading.Event(), threading.Event()
+def read_in_two_threads_before_either_writes() -> None:
+    path, have_read = create(ann), threading.Barrier(2, timeout=120)
+    with new_run() as (lease, connect), ThreadPoolExecutor(2) as threads:
 
-    def wait() -> None:
-        has_read.set()
-        assert may_save.wait(120)
+        def work(_: int) -> None:
+            with connect() as bot:
+                after_the_next_read(bot, have_read.wait)
+                lease.retry_on_conflict(discount, bot, path)
 
-    with new_run() as bot, ThreadPoolExecutor(1) as thread:
-        second = thread.submit(update, bot, path, adding(SECOND, wait))
-        assert has_read.wait(120)
-
-        def let_save() -> None:
-            may_save.set()
-            second.result()
-
-        update(bot, path, adding(BOT, *[lambda: edit_as_ann(path)] * has_edit, let_save))
+        list(threads.map(work, range(2)))
 
 
-# A URL with a query is not a direct read, like a list.
-for other in ("/products/1?all", "/products/1", None):
-    read_after_the_edit(other)
+read_again_after_the_edit()
 edit_after_a_create()
-for has_edit in (True, False):
-    save_an_old_copy_in_a_second_thread(has_edit)
+read_in_two_threads_before_either_writes()

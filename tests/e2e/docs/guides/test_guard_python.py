@@ -98,7 +98,7 @@ def test_alembic_protects_a_table_with_a_transaction_per_migration(guide):
 
 
 @runs("create_tables.py", "shop.py", "shop_app.py", "discount.py")
-def test_the_retry_loop_loses_no_edit(guide):
+def test_the_discount_loses_no_edit(guide):
     guide.run("create_tables.py", output="")
     guide.serve("shop_app.py", "uvicorn shop_app:app --port 8080")
     wait_for_guard(guide, "/products/1")
@@ -106,4 +106,4 @@ def test_the_retry_loop_loses_no_edit(guide):
     shutil.copy(Path(__file__).with_name("collisions.py"), guide.directory)
     guide.run("discount.py", command="python collisions.py >&2", output="")
     prices = guide.sql("SELECT cents FROM products WHERE id > 1 ORDER BY id")
-    assert prices.splitlines() == ["11", "11", "11", "11", "111", "110"]
+    assert prices.splitlines() == ["1800", "1800", "810"]
