@@ -30,6 +30,9 @@ SCHEMAS = {"Previous": migrations("00[01]*") + migrations("002[0-5]*"), "Current
 TABLE = """CREATE TABLE products (id integer PRIMARY KEY, cents integer NOT NULL);
     INSERT INTO products SELECT id, 0 FROM generate_series(1, 10000) AS id; ANALYZE products;"""
 PROTECT = "SELECT ringfence.protect('products', 'shop/products/{id}');"
+CUSTOMERS = """CREATE TABLE customers (id integer PRIMARY KEY);
+    INSERT INTO customers SELECT generate_series(1, 10000); ANALYZE customers;
+    SELECT ringfence.protect('customers', 'shop/customers/{id}');"""
 BEGIN = ("BEGIN ISOLATION LEVEL READ COMMITTED",)
 UPDATE = "UPDATE products SET cents = cents + 1 WHERE id = $1 RETURNING cents"
 HEADERS = json.dumps([["content-type", "application/json"], ["ringfence-resource", "shop/products/1"]])
@@ -63,13 +66,17 @@ def lease(scopes: dict[str, str], **claims: Any) -> Json:
 class Service:
     """One connection, which writes to one row."""
 
-    def __init__(self, dsn: str, schema: str, scope: str | None = None, **claims: Any) -> None:
+    def __init__(
+        self, dsn: str, schema: str, scope: str | None = None, reads: int = 0, shared: int = 0, **claims: Any
+    ) -> None:
         self.database = psycopg.connect(
             dsn, autocommit=True, prepare_threshold=None, cursor_factory=psycopg.RawCursor
         )
         self.is_current, self.row_id = schema == "Current", next(row_ids)
         self.resource = f"shop/products/{self.row_id}"
-        self.new_lease = partial(lease, {scope: "o"} if scope else {self.resource: "x"}, **claims)
+        self.further_reads = [f"shop/customers/{number + 1}" for number in range(reads)]
+        scopes = {f"shop/customers/{number + 1}": "s" for number in range(shared)}
+        self.new_lease = partial(lease, scopes | ({scope: "o"} if scope else {self.resource: "x"}), **claims)
         self.claims = self.new_lease()
 
     def cpu_ms(self) -> float:
@@ -84,7 +91,11 @@ class Service:
     def read(self, reader: "Service", is_direct: bool = True) -> str:
         """Return the header of an SDK after a read through another connection."""
         [direct] = reader.trip(("SELECT ringfence.direct_read($1)", self.resource))
-        return ",".join([direct.rpartition("=")[2], *[direct] * is_direct, f"writer={uuid.uuid4().hex}"])
+        seen = direct.rpartition("=")[2]
+        items = [seen, *[direct] * is_direct]
+        if self.further_reads:
+            items += [*(f"{resource}={seen}" for resource in self.further_reads), "reads=checked"]
+        return ",".join([*items, f"writer={uuid.uuid4().hex}"])
 
     def write(self, positions: str) -> None:
         request = {"key": str(uuid.uuid4()), "fingerprint": "sha256:" + "0" * 64, "resource": self.resource}
@@ -124,7 +135,7 @@ class Service:
 def databases(postgres: Postgres, schemas: list[str]) -> Iterator[tuple[str, str]]:
     for schema in schemas:
         dsn = postgres.create_database()
-        postgres.sql(dsn, f"BEGIN; {TABLE} {SCHEMAS[schema]} {PROTECT} COMMIT")
+        postgres.sql(dsn, f"BEGIN; {TABLE} {SCHEMAS[schema]} {PROTECT} {CUSTOMERS} COMMIT")
         yield schema, dsn
 
 
@@ -151,6 +162,10 @@ def print_row(title: str, costs: dict[str, float], unit: str) -> None:
 def count_instructions(schemas: list[str], shapes: int) -> None:
     variants: dict[str, Json] = {
         "After a direct read": {},
+        "With a checked read of another resource": {"reads": 1},
+        "With 8 such reads": {"reads": 8},
+        "With 63 such reads": {"reads": 63},
+        "With a shared scope": {"shared": 1},
         "After a listing": {},
         "A lease's first write": {},
         "An optimistic lease on a subtree": {"scope": "shop/**"},
@@ -165,11 +180,14 @@ def count_instructions(schemas: list[str], shapes: int) -> None:
         for title, options in list(variants.items())[:shapes]:
             costs = {}
             for schema, dsn in dsns.items():
+                # The previous release has no checked reads.
+                if "reads" in options and schema == "Previous":
+                    continue
                 service = Service(dsn, schema, **options)
                 meter = partial(postgres.instructions, service.database)
                 median_cost(service, readers[schema], meter, 6, title)
                 costs[schema] = median_cost(service, readers[schema], meter, 5, title) / 1e6
-            print_row(title, costs, "M")
+            print_row(title + " |" * (len(schemas) - len(costs)), costs, "M")
 
 
 def interleaved(measure: Callable[[str], float], schemas: list[str], rounds: int) -> dict[str, float]:
@@ -231,7 +249,7 @@ def main() -> None:
     parser.add_argument("measure", choices=["instructions", "cpu", "growth"])
     parser.add_argument("--rounds", type=int, default=5, help="the rounds of CPU time. Default: 5")
     parser.add_argument(
-        "--shapes", type=int, default=5, help="how many kinds of write to count. Default: all 5"
+        "--shapes", type=int, default=9, help="how many kinds of write to count. Default: all 9"
     )
     parser.add_argument("--only-current", action="store_true", help="leave out the previous release")
     options = parser.parse_args()

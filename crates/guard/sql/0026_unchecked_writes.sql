@@ -10,6 +10,9 @@ ALTER TABLE ringfence.history ADD COLUMN repeated_commits text[] NOT NULL DEFAUL
 ALTER TABLE ringfence.protected_tables ADD COLUMN stamp bigint, ADD COLUMN stamped_columns smallint;
 CREATE INDEX protected_tables_collection ON ringfence.protected_tables ((coalesce(substring(family FROM '^[^{]*/'), '') || '**'));
 
+-- Finds the headers to evict from records without a response. An operator may have built this index concurrently too.
+CREATE INDEX IF NOT EXISTS operations_kept ON ringfence.operations (ended_unix_ms) WHERE status IS NULL AND headers IS NOT NULL;
+
 CREATE SEQUENCE ringfence.counts_all_until;
 GRANT SELECT, UPDATE ON SEQUENCE ringfence.counts_all_until TO PUBLIC;
 
@@ -21,7 +24,8 @@ CREATE TYPE ringfence.attempt AS (
     leeway_ms bigint, retention_ms bigint, now_unix_ms bigint, deadline_ms bigint, is_deferred boolean, document jsonb
 );
 CREATE TYPE ringfence.plain_subject AS (
-    families text[], relations oid[], stamps bigint[], weight bigint, version bigint, epoch text, restored_unix_ms bigint
+    names text[], relations oid[], stamps bigint[], weight bigint, version bigint, epoch text, restored_unix_ms bigint,
+    unlocked_rows text[], checked_reads text[]
 );
 CREATE TYPE ringfence.admitted_resource AS (
     rejection jsonb, subject text, families text[], version bigint, sum bigint, may_conflict boolean, relations oid[], stamps bigint[]
@@ -699,29 +703,32 @@ CREATE FUNCTION ringfence.has_checked_reads(header text) RETURNS boolean LANGUAG
     SELECT (strpos(header, 'reads=checked') > 0) IS TRUE
 $$;
 
+CREATE FUNCTION ringfence.direct_items(header text) RETURNS TABLE (resource text, read_position text) LANGUAGE sql IMMUTABLE AS $$
+    SELECT ltrim(split_part(item, '=', 1), E' \t'), rtrim(split_part(item, '=', 2), E' \t')
+    FROM unnest(string_to_array(header, ',')) AS item WHERE item LIKE '%=%.%' AND strpos(item, ';') = 0
+$$;
+
 CREATE FUNCTION ringfence.checked_reads(header text) RETURNS text[] LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF NOT ringfence.has_checked_reads(header) THEN
         RETURN '{}';
     END IF;
-    RETURN ARRAY(SELECT jsonb_object_keys((ringfence.parse_positions(header)).direct));
+    RETURN ARRAY(SELECT resource COLLATE "C" FROM ringfence.direct_items(header)
+        WHERE ringfence.is_of_database(read_position, (SELECT database_id FROM ringfence.history WHERE is_only_row)) ORDER BY 1 LIMIT 64);
 END $$;
 
-CREATE FUNCTION ringfence.queue_behind_readers(header text, own_resource text) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.queue_behind_readers(reads text[], own_resource text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    reads text[] := ringfence.checked_reads(header);
     name text;
+    ignored boolean;
 BEGIN
-    FOR name IN SELECT resource FROM unnest(reads) AS resource ORDER BY resource COLLATE "C" LOOP
-        IF name = own_resource THEN
-            PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.read ' || name, 0));
-        ELSE
-            PERFORM pg_advisory_xact_lock_shared(hashtextextended('ringfence.read ' || name, 0));
-        END IF;
+    FOREACH name IN ARRAY reads LOOP
+        ignored := CASE WHEN name = own_resource THEN pg_advisory_xact_lock(hashtextextended('ringfence.read ' || name, 0))
+            ELSE pg_advisory_xact_lock_shared(hashtextextended('ringfence.read ' || name, 0)) END IS NULL;
     END LOOP;
 END $$;
 
-CREATE FUNCTION ringfence.lock_insertions(reads ringfence.written_resource[]) RETURNS void
+CREATE FUNCTION ringfence.lock_insertions(reads text[]) RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     own_id bigint := txid_current();
@@ -729,7 +736,7 @@ DECLARE
 BEGIN
     FOR item IN
         SELECT hashtextextended('ringfence.insertions', hashtext(resource) & 255) AS lock_id, bool_or(has_gained) AS is_exclusive FROM (
-            SELECT resource, false FROM unnest(reads)
+            SELECT resource, false FROM unnest(reads) AS resource
             UNION ALL SELECT resource, true FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND added_rows > 0
         ) AS used (resource, has_gained)
         WHERE resource IS NOT NULL GROUP BY 1 ORDER BY 1
@@ -1348,7 +1355,8 @@ $$;
 
 CREATE FUNCTION ringfence.fits_limits(header text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
-    RETURN octet_length(header) <= 8192 AND cardinality(string_to_array(header, '=')) - cardinality(string_to_array(header, ';')) <= 65;
+    RETURN octet_length(header) <= 8192
+        AND cardinality(string_to_array(header, '=')) - cardinality(string_to_array(header, ';')) <= 65 + (strpos(header, ',reads=checked') > 0)::integer;
 END $$;
 
 CREATE FUNCTION ringfence.unseen_items(item ringfence.written_resource, seen txid_snapshot, of_writer uuid, disregards_independent boolean)
@@ -1437,6 +1445,19 @@ BEGIN
     RETURN NULL;
 END $$;
 
+CREATE FUNCTION ringfence.shared_scopes(claims jsonb) RETURNS text[] LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN ARRAY(SELECT s FROM jsonb_to_recordset(claims->'scopes') AS entry (s text, m text) WHERE m = 's' AND right(s, 3) <> '/**');
+END $$;
+
+CREATE FUNCTION ringfence.can_use_tables(resource text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
+BEGIN
+    RETURN (SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
+        FROM ringfence.tables_matching(resource, subtrees) WHERE number > 0 AND resource ~ pattern);
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.shared_resources(attempt jsonb) RETURNS ringfence.written_resource[] LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     reads text[] := ringfence.checked_reads(attempt->>'positions');
@@ -1450,13 +1471,8 @@ BEGIN
     END IF;
 
     FOR name IN
-        SELECT scope FROM (
-            SELECT s FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text) WHERE m = 's'
-            UNION SELECT unnest(reads)) AS named (scope)
-        WHERE right(scope, 3) <> '/**' AND (
-            SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
-            FROM ringfence.protected_tables WHERE number > 0 AND scope ~ pattern)
-        ORDER BY scope COLLATE "C"
+        SELECT DISTINCT scope COLLATE "C" FROM unnest(ringfence.shared_scopes(ringfence.expand_grant(attempt->'grant')) || reads) AS scope
+        WHERE ringfence.can_use_tables(scope) ORDER BY 1
     LOOP
         tables := ringfence.tables_of(name);
         IF tables.has_new_layout THEN
@@ -1485,13 +1501,11 @@ BEGIN
     END IF;
 
     own_timeout := current_setting('lock_timeout');
-    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout
-        WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN ringfence.yield_timeout_ms()
-        ELSE '1' END, true);
+    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout ELSE ringfence.shared_timeout_ms() END, true);
     shared := ringfence.shared_resources(attempt);
     PERFORM ringfence.lock_rows(resource, family) FROM unnest(shared) WHERE is_admitted OR NOT is_checked_again;
     IF is_final AND ringfence.has_further_reads(attempt->>'positions', attempt->>'resource') THEN
-        PERFORM ringfence.lock_insertions(shared);
+        PERFORM ringfence.lock_insertions(ARRAY(SELECT resource FROM unnest(shared)));
     END IF;
     PERFORM set_config('lock_timeout', own_timeout, true);
     IF shared = '{}' THEN
@@ -1579,32 +1593,54 @@ BEGIN
     RETURN false;
 END $$;
 
-CREATE FUNCTION ringfence.touched_rows(relation regclass) RETURNS tid[] LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
+CREATE FUNCTION ringfence.touched_rows(relation regclass) RETURNS text[] LANGUAGE plpgsql STABLE SET enable_seqscan = on SET jit = off AS $$
 DECLARE
     places tid[];
 BEGIN
     EXECUTE format('SELECT ARRAY(SELECT ctid FROM ONLY %s WHERE xmax <> 0)', relation) INTO places;
-    RETURN places;
+    RETURN ARRAY[txid_current_snapshot()::text, places::text];
+END $$;
+
+CREATE FUNCTION ringfence.has_ended_since(first_id bigint, status text) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    FOR id_offset IN 0..txid_snapshot_xmax(txid_current_snapshot()) - 1 - first_id LOOP
+        IF txid_status(first_id + id_offset) = status THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RETURN false;
 END $$;
 
 CREATE FUNCTION ringfence.are_undone(relation regclass, count bigint, shapes refcursor) RETURNS boolean LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
-    places tid[];
+    touched text[];
+    before_handler txid_snapshot;
     is_undone boolean;
 BEGIN
-    IF shapes IS NULL OR pg_relation_size(relation) > 64 << 20 OR NOT has_table_privilege(relation, 'SELECT') OR row_security_active(relation)
+    IF shapes IS NULL OR NOT ringfence.has_ended_since(txid_current(), 'aborted')
+        OR pg_relation_size(relation) > 64 << 20 OR NOT has_table_privilege(relation, 'SELECT') OR row_security_active(relation)
         OR NOT has_schema_privilege((SELECT relnamespace FROM pg_class WHERE oid = relation), 'USAGE')
     THEN
         RETURN false;
     END IF;
 
     PERFORM ringfence.set_state('scanned_table', relation::oid::text);
-    FETCH shapes INTO places;
+    FETCH shapes INTO touched;
     PERFORM ringfence.set_state('scanned_table', '');
 
     EXECUTE format('SELECT count(*) = cardinality($1) AND count(*) FILTER (WHERE age(xmax) < 0) >= $2 FROM ONLY %s WHERE ctid = ANY ($1)', relation)
-    INTO is_undone USING places, count;
-    RETURN is_undone IS TRUE;
+    INTO is_undone USING touched[2]::tid[], count;
+    IF is_undone IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+
+    before_handler := touched[1];
+    IF ringfence.has_ended_since(txid_snapshot_xmax(before_handler), 'committed')
+        OR EXISTS (SELECT FROM txid_snapshot_xip(before_handler) AS id WHERE txid_status(id) = 'committed')
+    THEN
+        RETURN NULL;
+    END IF;
+    RETURN true;
 END $$;
 
 CREATE FUNCTION ringfence.has_deferrable_triggers() RETURNS boolean
@@ -1722,6 +1758,7 @@ DECLARE
     counts_rows boolean := current_setting('track_counts');
     written pg_class;
     replaced bigint;
+    is_undone boolean;
     name text;
     ignored boolean;
 BEGIN
@@ -1748,7 +1785,14 @@ BEGIN
             PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
                 'the guard could not tell whether the write updates or deletes rows of %s, which is not protected; retry with the same key', name))));
         END IF;
-        CONTINUE WHEN ringfence.are_undone(written.oid, replaced, (state->>'shapes')::refcursor);
+        is_undone := ringfence.are_undone(written.oid, replaced, (state->>'shapes')::refcursor);
+        CONTINUE WHEN is_undone;
+        IF is_undone IS NULL THEN
+            PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
+                'the guard could not tell whether the write has rolled back its update of %s, which is not protected, because other '
+                'transactions committed meanwhile; retry with the same key, and if that keeps failing, the service''s owner must protect '
+                'that table, or run SELECT ringfence.exclude(%1$L)', name))));
+        END IF;
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
             'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
             'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));
@@ -2228,7 +2272,7 @@ BEGIN
         IF past.has_protected_tables THEN
             reads := CASE WHEN has_options OR claims @> '{"scopes": [{"m": "s"}]}'
                     OR ringfence.has_further_reads(attempt.positions, CASE WHEN attempt.compare THEN attempt.resource ELSE '' END)
-                THEN ringfence.judge_reads(attempt, earlier_attempts > 0) ELSE ringfence.check_reads(attempt) END;
+                THEN ringfence.judge_reads(attempt, claims, earlier_attempts > 0) ELSE ringfence.check_reads(attempt) END;
             IF reads.rejection IS NOT NULL THEN
                 verdict := reads.rejection;
                 EXIT;
@@ -2339,7 +2383,7 @@ BEGIN
         RETURN;
     END IF;
     IF admitted.version IS NOT NULL THEN
-        IF ringfence.undisturbed_items(admitted) IS NOT NULL THEN
+        IF ringfence.undisturbed_items(admitted, is_final => false) IS NOT NULL THEN
             RETURN;
         END IF;
         PERFORM ringfence.note_plain_updates();
@@ -2573,6 +2617,21 @@ BEGIN
         UPDATE ringfence.history SET repeated_commits = repeated_commits || route WHERE is_only_row;
     END IF;
     RETURN (SELECT route = ANY (repeated_commits) FROM ringfence.history WHERE is_only_row);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.retire_before(of_cluster text, of_tenant text, then_unix_ms bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    clusters text[] := of_cluster || ARRAY(SELECT other FROM ringfence.other_clusters(of_cluster, of_tenant) WHERE is_adopted);
+    retired bigint;
+BEGIN
+    UPDATE ringfence.operations SET status = NULL, headers = NULL, body = NULL, without_answer = 'retired'
+    WHERE cluster = ANY (clusters) AND tenant = of_tenant AND status IS NOT NULL AND ended_unix_ms < then_unix_ms;
+    GET DIAGNOSTICS retired = ROW_COUNT;
+    UPDATE ringfence.operations SET headers = NULL
+    WHERE cluster = ANY (clusters) AND tenant = of_tenant AND status IS NULL AND headers IS NOT NULL AND ended_unix_ms < then_unix_ms;
+    PERFORM ringfence.compact_all() FROM ringfence.history WHERE has_protected_tables;
+    RETURN retired;
 END $$;
 
 CREATE FUNCTION ringfence.stored_topics(topic text) RETURNS text[] LANGUAGE sql IMMUTABLE AS $$
@@ -2828,6 +2887,141 @@ BEGIN
     END IF;
 END $$;
 
+CREATE FUNCTION ringfence.with_plain_reads(
+    plain ringfence.plain_subject, attempt ringfence.attempt, claims jsonb, checked_reads text[], of_writer uuid
+) RETURNS ringfence.plain_subject LANGUAGE plpgsql AS $$
+DECLARE
+    resources text[] := array_remove(checked_reads, attempt.resource);
+    counted text[] := plain.names;
+    own_timeout text := current_setting('lock_timeout');
+    seen txid_snapshot;
+    read_rows record;
+    names text[];
+    added_weight bigint;
+    may_conflict boolean;
+    ignored boolean;
+BEGIN
+    IF claims @> '{"scopes": [{"m": "s"}]}' OR claims ? 'groups' THEN
+        resources := resources || ringfence.shared_scopes(ringfence.expand_grant(claims));
+    END IF;
+    IF (resources <> '{}') IS NOT TRUE THEN
+        RETURN plain;
+    END IF;
+
+    seen := ringfence.oldest_snapshot(attempt.positions, resources, plain.epoch);
+    IF seen IS NULL THEN
+        RETURN NULL;
+    END IF;
+    ignored := set_config('lock_timeout', ringfence.shared_timeout_ms(), true) IS NULL;
+    read_rows := ringfence.find_plain_reads(resources);
+    ignored := set_config('lock_timeout', own_timeout, true) IS NULL;
+    IF read_rows.located IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    names := resources || read_rows.families;
+    SELECT sum(weight) FILTER (WHERE resource <> ALL (counted)),
+        bool_or((txid_visible_in_snapshot(transaction_id, seen) OR newest_merged_id < txid_snapshot_xmin(seen)
+            OR (writer = of_writer AND resource = ANY (resources))) IS NOT TRUE)
+    INTO added_weight, may_conflict FROM ringfence.changes WHERE resource = ANY (names);
+    IF may_conflict THEN
+        RETURN NULL;
+    END IF;
+    RETURN (counted || names, plain.relations || read_rows.relations, plain.stamps || read_rows.stamps, plain.weight + coalesce(added_weight, 0),
+        plain.version, plain.epoch, plain.restored_unix_ms, read_rows.located,
+        CASE WHEN checked_reads IS NOT NULL THEN resources END)::ringfence.plain_subject;
+END $$;
+
+CREATE FUNCTION ringfence.oldest_snapshot(header text, resources text[], epoch text) RETURNS txid_snapshot LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    own_id text := substr(epoch, 12, 4);
+    oldest text COLLATE "C";
+    newest text COLLATE "C";
+    general text;
+    are_valid boolean;
+    are_direct boolean;
+BEGIN
+    SELECT min(read_position COLLATE "C"), max(read_position COLLATE "C"), bool_and(ringfence.has_position_lengths(read_position)),
+        array_agg(resource) @> resources
+    INTO oldest, newest, are_valid, are_direct
+    FROM ringfence.direct_items(header) WHERE resource = ANY (resources) AND ringfence.is_of_database(read_position, own_id);
+
+    IF are_direct IS NOT TRUE THEN
+        general := (ringfence.positions_of(header, '', own_id)).known;
+        are_valid := are_valid IS NOT FALSE AND general IS NOT NULL;
+        oldest := least(oldest, general);
+        newest := greatest(newest, general);
+    END IF;
+    RETURN CASE WHEN NOT are_valid THEN NULL WHEN newest = oldest OR ringfence.snapshot_of(newest, epoch) IS NOT NULL
+        THEN ringfence.snapshot_of(oldest, epoch) END;
+END $$;
+
+CREATE FUNCTION ringfence.find_plain_reads(resources text[], OUT located text[], OUT families text[], OUT relations oid[], OUT stamps bigint[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    found_so_far text[] := '{}';
+    name text;
+    subtrees text[];
+    listed record;
+    tables record;
+    found_rows record;
+    has_row boolean;
+BEGIN
+    FOREACH name IN ARRAY resources LOOP
+        subtrees := ringfence.covering(name) || '**'::text;
+        has_row := NULL;
+        FOR listed IN SELECT number, family, regexp_match(name, pattern) AS keys FROM ringfence.tables_matching(name, subtrees) LOOP
+            CONTINUE WHEN listed.keys IS NULL;
+            IF (listed.family = ANY (families)) IS NOT TRUE THEN
+                IF ringfence.can_use_tables(name) IS NOT TRUE THEN
+                    RETURN;
+                END IF;
+                tables := ringfence.tables_of(name);
+                IF tables.relations IS NULL THEN
+                    PERFORM ringfence.stamp_tables(name) WHERE tables.is_exact;
+                    RETURN;
+                END IF;
+                families := families || tables.families;
+                relations := relations || tables.relations;
+                stamps := stamps || tables.stamps;
+            END IF;
+
+            EXECUTE format('SELECT * FROM ringfence.find_%s($1, $2)', listed.number) INTO found_rows USING name, listed.keys;
+            IF strpos(listed.keys::text, '/') > 0 OR found_rows.stored_name IS DISTINCT FROM (CASE WHEN found_rows.row_count > 0 THEN name END) THEN
+                RETURN;
+            END IF;
+            has_row := has_row IS TRUE OR found_rows.row_count > 0;
+            IF found_rows.row_count > 0 THEN
+                found_so_far := found_so_far || ARRAY[[listed.number::text, name, listed.keys::text]];
+            END IF;
+        END LOOP;
+        IF NOT has_row THEN
+            RETURN;
+        END IF;
+    END LOOP;
+    located := found_so_far;
+END $$;
+
+CREATE FUNCTION ringfence.lock_plain_reads(admitted ringfence.plain_subject, is_final boolean) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own_timeout text := current_setting('lock_timeout');
+    located text[];
+    ignored boolean;
+BEGIN
+    ignored := set_config('lock_timeout', ringfence.shared_timeout_ms(), true) IS NULL;
+    IF admitted.unlocked_rows <> '{}' THEN
+        FOREACH located SLICE 1 IN ARRAY admitted.unlocked_rows LOOP
+            EXECUTE format('SELECT ringfence.lock_%s($1, $2)', located[1]::integer) USING located[2], located[3]::text[];
+        END LOOP;
+        admitted.unlocked_rows := '{}';
+        ignored := ringfence.set_state('plain_subject', admitted::text) IS NULL;
+    END IF;
+    IF is_final AND admitted.checked_reads IS NOT NULL THEN
+        ignored := ringfence.lock_insertions(admitted.checked_reads) IS NULL;
+    END IF;
+    ignored := set_config('lock_timeout', own_timeout, true) IS NULL;
+END $$;
+
 CREATE FUNCTION ringfence.may_hold_edit(rules jsonb, resource text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
     rule jsonb;
@@ -2843,16 +3037,17 @@ BEGIN
     RETURN false;
 END $$;
 
-CREATE FUNCTION ringfence.undisturbed_items(admitted ringfence.plain_subject) RETURNS text[] LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.undisturbed_items(admitted ringfence.plain_subject, is_final boolean) RETURNS text[] LANGUAGE plpgsql AS $$
 DECLARE
     own_id bigint := txid_current_if_assigned();
-    names text[] := admitted.families || ringfence.subject();
+    names text[] := admitted.names;
     relation oid;
     place integer := 0;
     total bigint;
     items text[];
     restored bigint;
     stamp bigint;
+    ignored boolean;
 BEGIN
     FOREACH relation IN ARRAY admitted.relations LOOP
         place := place + 1;
@@ -2861,6 +3056,9 @@ BEGIN
             RETURN NULL;
         END IF;
     END LOOP;
+    IF admitted.unlocked_rows IS NOT NULL THEN
+        ignored := ringfence.lock_plain_reads(admitted, is_final) IS NULL;
+    END IF;
 
     SELECT sum(weight), min(changed) FILTER (WHERE transaction_id = own_id AND run IS NOT NULL),
         (SELECT restored_unix_ms FROM ringfence.history WHERE is_only_row)
@@ -2896,7 +3094,7 @@ BEGIN
     END IF;
 
     ignored := pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0)) IS NULL;
-    items := ringfence.undisturbed_items(admitted);
+    items := ringfence.undisturbed_items(admitted, is_final => true);
     IF (cardinality(items) <= 128 AND ringfence.fits_receipt(subject)) IS NOT TRUE THEN
         RETURN NULL;
     END IF;
@@ -3034,8 +3232,8 @@ BEGIN
         IF own.relations IS NOT NULL AND own.version IS NOT NULL AND attempt.action <> 'create'
             AND (strpos(attempt.positions, ';body=') > 0) IS NOT TRUE
         THEN
-            result.plain := (own.families, own.relations, own.stamps, own.sum - period.version_base, own.version, period.epoch,
-                period.restored_unix_ms)::ringfence.plain_subject;
+            result.plain := (own.families || own.subject, own.relations, own.stamps, own.sum - period.version_base, own.version, period.epoch,
+                period.restored_unix_ms, NULL, NULL)::ringfence.plain_subject;
         END IF;
     ELSIF attempt.positions IS NULL THEN
         RETURN result;
@@ -3932,30 +4130,37 @@ BEGIN
     RETURN coalesce(rejection, verdict || jsonb_build_object('approval', approval));
 END $$;
 
-CREATE FUNCTION ringfence.judge_reads(attempt ringfence.attempt, is_retry boolean) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.judge_reads(attempt ringfence.attempt, claims jsonb, is_retry boolean) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
 DECLARE
-    document jsonb := ringfence.document_of(attempt);
+    document jsonb := attempt.document;
     has_summary boolean := document @> '{"summary": true}';
     needs_writer boolean := has_summary AND attempt.positions IS NULL AND NOT ringfence.checks_positions(document);
-    has_further_reads boolean := ringfence.has_further_reads(attempt.positions, attempt.resource);
+    checked_reads text[];
     reads ringfence.read_check;
+    ignored boolean;
 BEGIN
-    IF has_further_reads THEN
-        PERFORM ringfence.queue_behind_readers(attempt.positions, attempt.resource);
+    IF ringfence.has_further_reads(attempt.positions, attempt.resource) THEN
+        checked_reads := ringfence.checked_reads(attempt.positions);
+        ignored := ringfence.queue_behind_readers(checked_reads, attempt.resource) IS NULL;
     END IF;
 
     IF needs_writer THEN
-        document := document || '{"positions": ""}';
-        attempt := ringfence.typed_attempt(document);
+        attempt := ringfence.typed_attempt(document || '{"positions": ""}');
     END IF;
     reads := ringfence.check_reads(attempt);
     IF needs_writer THEN
         reads.response_position := NULL;
     END IF;
-    IF has_summary OR has_further_reads OR document @> '{"grant": {"scopes": [{"m": "s"}]}}' THEN
-        reads.plain := NULL;
-    END IF;
 
+    IF (reads.plain).version IS NOT NULL AND reads.rejection IS NULL AND attempt.is_deferred AND has_summary IS NOT TRUE THEN
+        reads.plain := ringfence.with_plain_reads(reads.plain, attempt, claims, checked_reads, reads.writer::uuid);
+        IF (reads.plain).version IS NOT NULL THEN
+            RETURN reads;
+        END IF;
+    END IF;
+    reads.plain := NULL;
+
+    document := ringfence.document_of(attempt);
     IF reads.rejection IS NULL THEN
         reads.rejection := ringfence.check_shared(document, is_admitted => false);
     END IF;
@@ -5250,6 +5455,11 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.epoch() RETURNS text LANGUAGE sql STABLE AS $$ SELECT (ringfence.current_period()).epoch $$;
+
+CREATE FUNCTION ringfence.shared_timeout_ms() RETURNS text LANGUAGE sql AS $$
+    SELECT CASE WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7
+        THEN ringfence.yield_timeout_ms() ELSE '1' END
+$$;
 
 CREATE FUNCTION ringfence.is_excluded(relation oid) RETURNS boolean LANGUAGE sql STABLE AS $$
     WITH RECURSIVE tree (member) AS (SELECT relation UNION SELECT inhparent FROM tree JOIN pg_inherits ON inhrelid = member)

@@ -124,6 +124,7 @@ CREATE INDEX operations_changes ON ringfence.operations (cluster, tenant, resour
     WHERE changed_fields IS NOT NULL;
 -- For `retire_before`.
 CREATE INDEX operations_ended ON ringfence.operations (ended_unix_ms) WHERE status IS NOT NULL;
+CREATE INDEX operations_kept ON ringfence.operations (ended_unix_ms) WHERE status IS NULL AND headers IS NOT NULL;
 
 -- The transactional outbox. A write inserts its messages, and each is deleted after it has been delivered.
 CREATE TABLE ringfence.outbox (

@@ -13,35 +13,39 @@ CREATE FUNCTION ringfence.has_further_reads(header text, resource text) RETURNS 
         THEN replace(header, ',' || resource || '=', ',') ~ '(^|,)[^,;=]+=[0-9a-f]+[.]' ELSE false END
 $$;
 
--- Returns the resources of this database whose direct reads a header asks to check.
+-- Returns the direct reads in a header, of any database. It is much cheaper than `parse_positions`, because it does not validate them.
+CREATE FUNCTION ringfence.direct_items(header text) RETURNS TABLE (resource text, read_position text) LANGUAGE sql IMMUTABLE AS $$
+    SELECT ltrim(split_part(item, '=', 1), E' \t'), rtrim(split_part(item, '=', 2), E' \t')
+    FROM unnest(string_to_array(header, ',')) AS item WHERE item LIKE '%=%.%' AND strpos(item, ';') = 0
+$$;
+
+-- Returns the resources of this database whose direct reads a header asks to check, in order. A header with more than 64 is invalid.
 CREATE FUNCTION ringfence.checked_reads(header text) RETURNS text[] LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF NOT ringfence.has_checked_reads(header) THEN
         RETURN '{}';
     END IF;
-    RETURN ARRAY(SELECT jsonb_object_keys((ringfence.parse_positions(header)).direct));
+    RETURN ARRAY(SELECT resource COLLATE "C" FROM ringfence.direct_items(header)
+        WHERE ringfence.is_of_database(read_position, (SELECT database_id FROM ringfence.history WHERE is_only_row)) ORDER BY 1 LIMIT 64);
 END $$;
 
 -- Makes two writes take turns at their admission if one has read the resource of the other's route. Otherwise each could change its own
--- rows and then wait for those of the other, and both could time out. The order of the locks rules out a deadlock.
-CREATE FUNCTION ringfence.queue_behind_readers(header text, own_resource text) RETURNS void LANGUAGE plpgsql AS $$
+-- rows and then wait for those of the other, and both could time out. The order of `checked_reads` rules out a deadlock.
+CREATE FUNCTION ringfence.queue_behind_readers(reads text[], own_resource text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    reads text[] := ringfence.checked_reads(header);
     name text;
+    ignored boolean;
 BEGIN
-    FOR name IN SELECT resource FROM unnest(reads) AS resource ORDER BY resource COLLATE "C" LOOP
-        IF name = own_resource THEN
-            PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.read ' || name, 0));
-        ELSE
-            PERFORM pg_advisory_xact_lock_shared(hashtextextended('ringfence.read ' || name, 0));
-        END IF;
+    FOREACH name IN ARRAY reads LOOP
+        ignored := CASE WHEN name = own_resource THEN pg_advisory_xact_lock(hashtextextended('ringfence.read ' || name, 0))
+            ELSE pg_advisory_xact_lock_shared(hashtextextended('ringfence.read ' || name, 0)) END IS NULL;
     END LOOP;
 END $$;
 
 -- Does for new rows what a row lock does for old ones, at the end of a write. If two writes each insert into a resource that the other has
 -- read, the second waits here for the commit of the first, and so sees its record. The resources share 256 locks, which limits the number
 -- that a bulk insertion takes.
-CREATE FUNCTION ringfence.lock_insertions(reads ringfence.written_resource[]) RETURNS void
+CREATE FUNCTION ringfence.lock_insertions(reads text[]) RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     own_id bigint := txid_current();
@@ -49,7 +53,7 @@ DECLARE
 BEGIN
     FOR item IN
         SELECT hashtextextended('ringfence.insertions', hashtext(resource) & 255) AS lock_id, bool_or(has_gained) AS is_exclusive FROM (
-            SELECT resource, false FROM unnest(reads)
+            SELECT resource, false FROM unnest(reads) AS resource
             UNION ALL SELECT resource, true FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND added_rows > 0
         ) AS used (resource, has_gained)
         WHERE resource IS NOT NULL GROUP BY 1 ORDER BY 1

@@ -6,10 +6,31 @@
 --
 -- Admission checks first, which keeps a stale write from its handler and its approver. `settle` locks the rows and checks again, so a
 -- person has either committed, which that check sees, or waits for the commit. An external effect and a route with its own version column
--- have no such second check, and lock the rows at their admission.
+-- have no such second check, and lock the rows at their admission. `write/plain_reads.sql` spares most writes these checks.
+
+-- Returns the shared scopes of an expanded grant that name one resource.
+CREATE FUNCTION ringfence.shared_scopes(claims jsonb) RETURNS text[] LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN ARRAY(SELECT s FROM jsonb_to_recordset(claims->'scopes') AS entry (s text, m text) WHERE m = 's' AND right(s, 3) <> '/**');
+END $$;
+
+-- Returns whether this role can use the protected tables of a resource, or null if it has none. A table in a schema that the role cannot
+-- use belongs to another service, as one in another database does.
+CREATE FUNCTION ringfence.can_use_tables(resource text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    subtrees text[] := ringfence.covering(resource) || '**'::text;
+BEGIN
+    RETURN (SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
+        FROM ringfence.tables_matching(resource, subtrees) WHERE number > 0 AND resource ~ pattern);
+END $$;
+
+-- Returns how long a write waits for the rows that it has only read. As in `yield_to_people`, the agent must lose a deadlock.
+CREATE FUNCTION ringfence.shared_timeout_ms() RETURNS text LANGUAGE sql AS $$
+    SELECT CASE WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7
+        THEN ringfence.yield_timeout_ms() ELSE '1' END
+$$;
 
 -- Returns the resources of an attempt's shared scopes and checked reads, as the triggers spell them. `is_new` means that one has no row.
--- A table in a schema that this role cannot use belongs to another service, as one in another database does.
 CREATE FUNCTION ringfence.shared_resources(attempt jsonb) RETURNS ringfence.written_resource[] LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     reads text[] := ringfence.checked_reads(attempt->>'positions');
@@ -24,13 +45,8 @@ BEGIN
     END IF;
 
     FOR name IN
-        SELECT scope FROM (
-            SELECT s FROM jsonb_to_recordset(ringfence.expand_grant(attempt->'grant')->'scopes') AS entry (s text, m text) WHERE m = 's'
-            UNION SELECT unnest(reads)) AS named (scope)
-        WHERE right(scope, 3) <> '/**' AND (
-            SELECT bool_and(has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE'))
-            FROM ringfence.protected_tables WHERE number > 0 AND scope ~ pattern)
-        ORDER BY scope COLLATE "C"
+        SELECT DISTINCT scope COLLATE "C" FROM unnest(ringfence.shared_scopes(ringfence.expand_grant(attempt->'grant')) || reads) AS scope
+        WHERE ringfence.can_use_tables(scope) ORDER BY 1
     LOOP
         tables := ringfence.tables_of(name);
         IF tables.has_new_layout THEN
@@ -60,15 +76,13 @@ BEGIN
         RETURN NULL;
     END IF;
 
-    -- As in `yield_to_people`, the agent must lose a deadlock, unless it has already committed a part of its write.
+    -- A write that has already committed a part waits as a person does.
     own_timeout := current_setting('lock_timeout');
-    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout
-        WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN ringfence.yield_timeout_ms()
-        ELSE '1' END, true);
+    PERFORM set_config('lock_timeout', CASE WHEN ringfence.is_continued(attempt) THEN own_timeout ELSE ringfence.shared_timeout_ms() END, true);
     shared := ringfence.shared_resources(attempt);
     PERFORM ringfence.lock_rows(resource, family) FROM unnest(shared) WHERE is_admitted OR NOT is_checked_again;
     IF is_final AND ringfence.has_further_reads(attempt->>'positions', attempt->>'resource') THEN
-        PERFORM ringfence.lock_insertions(shared);
+        PERFORM ringfence.lock_insertions(ARRAY(SELECT resource FROM unnest(shared)));
     END IF;
     PERFORM set_config('lock_timeout', own_timeout, true);
     IF shared = '{}' THEN

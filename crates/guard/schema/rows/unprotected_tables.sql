@@ -185,6 +185,7 @@ DECLARE
     counts_rows boolean := current_setting('track_counts');
     written pg_class;
     replaced bigint;
+    is_undone boolean;
     name text;
     ignored boolean;
 BEGIN
@@ -212,7 +213,14 @@ BEGIN
             PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
                 'the guard could not tell whether the write updates or deletes rows of %s, which is not protected; retry with the same key', name))));
         END IF;
-        CONTINUE WHEN ringfence.are_undone(written.oid, replaced, (state->>'shapes')::refcursor);
+        is_undone := ringfence.are_undone(written.oid, replaced, (state->>'shapes')::refcursor);
+        CONTINUE WHEN is_undone;
+        IF is_undone IS NULL THEN
+            PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('detail', format(
+                'the guard could not tell whether the write has rolled back its update of %s, which is not protected, because other '
+                'transactions committed meanwhile; retry with the same key, and if that keeps failing, the service''s owner must protect '
+                'that table, or run SELECT ringfence.exclude(%1$L)', name))));
+        END IF;
         PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
             'the write updates or deletes rows of %s, which is not protected, so it could overwrite an edit; the service''s owner must protect '
             'that table, or run SELECT ringfence.exclude(%1$L) if agents may change it unchecked', name))));

@@ -106,7 +106,7 @@ BEGIN
         IF past.has_protected_tables THEN
             reads := CASE WHEN has_options OR claims @> '{"scopes": [{"m": "s"}]}'
                     OR ringfence.has_further_reads(attempt.positions, CASE WHEN attempt.compare THEN attempt.resource ELSE '' END)
-                THEN ringfence.judge_reads(attempt, earlier_attempts > 0) ELSE ringfence.check_reads(attempt) END;
+                THEN ringfence.judge_reads(attempt, claims, earlier_attempts > 0) ELSE ringfence.check_reads(attempt) END;
             IF reads.rejection IS NOT NULL THEN
                 verdict := reads.rejection;
                 EXIT;

@@ -31,7 +31,7 @@ BEGIN
         RETURN;
     END IF;
     IF admitted.version IS NOT NULL THEN
-        IF ringfence.undisturbed_items(admitted) IS NOT NULL THEN
+        IF ringfence.undisturbed_items(admitted, is_final => false) IS NOT NULL THEN
             RETURN;
         END IF;
         PERFORM ringfence.note_plain_updates();

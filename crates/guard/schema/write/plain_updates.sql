@@ -7,9 +7,11 @@
 -- `check_reads` describes such a subject, and the setting `plain_subject` keeps that. Meanwhile the triggers take no notes of its updates.
 -- Any other change or any doubt calls `note_plain_updates`, which makes up for the notes, and leaves the write to the ordinary checks.
 
--- `weight` is the sum of the change records at the admission. The other members are from `tables_of` and `current_period`.
+-- `names` has the subject and its families, and `weight` is the sum of their change records at the admission. The next members are from
+-- `tables_of` and `current_period`. `plain_reads.sql` adds the resources that the write has only read, and sets the last two members.
 CREATE TYPE ringfence.plain_subject AS (
-    families text[], relations oid[], stamps bigint[], weight bigint, version bigint, epoch text, restored_unix_ms bigint
+    names text[], relations oid[], stamps bigint[], weight bigint, version bigint, epoch text, restored_unix_ms bigint,
+    unlocked_rows text[], checked_reads text[]
 );
 
 -- Returns whether a rule of a grant may hold an edit of a resource.
@@ -28,18 +30,19 @@ BEGIN
     RETURN false;
 END $$;
 
--- Returns the items of the change record of a plain write that has updated its subject, if nobody has changed that since the admission,
--- with or without a trigger. Otherwise returns null.
-CREATE FUNCTION ringfence.undisturbed_items(admitted ringfence.plain_subject) RETURNS text[] LANGUAGE plpgsql AS $$
+-- Returns the items of the change record of a plain write that has updated its subject, if no other writer has changed that or its reads
+-- since the admission, with or without a trigger. Otherwise returns null. `is_final` means that the commit follows.
+CREATE FUNCTION ringfence.undisturbed_items(admitted ringfence.plain_subject, is_final boolean) RETURNS text[] LANGUAGE plpgsql AS $$
 DECLARE
     own_id bigint := txid_current_if_assigned();
-    names text[] := admitted.families || ringfence.subject();
+    names text[] := admitted.names;
     relation oid;
     place integer := 0;
     total bigint;
     items text[];
     restored bigint;
     stamp bigint;
+    ignored boolean;
 BEGIN
     FOREACH relation IN ARRAY admitted.relations LOOP
         place := place + 1;
@@ -48,6 +51,9 @@ BEGIN
             RETURN NULL;
         END IF;
     END LOOP;
+    IF admitted.unlocked_rows IS NOT NULL THEN
+        ignored := ringfence.lock_plain_reads(admitted, is_final) IS NULL;
+    END IF;
 
     SELECT sum(weight), min(changed) FILTER (WHERE transaction_id = own_id AND run IS NOT NULL),
         (SELECT restored_unix_ms FROM ringfence.history WHERE is_only_row)
@@ -87,7 +93,7 @@ BEGIN
 
     -- As in `lock_resources`, a large write has either committed before the question, or waits for this one.
     ignored := pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0)) IS NULL;
-    items := ringfence.undisturbed_items(admitted);
+    items := ringfence.undisturbed_items(admitted, is_final => true);
     -- A receipt has no room for many more columns.
     IF (cardinality(items) <= 128 AND ringfence.fits_receipt(subject)) IS NOT TRUE THEN
         RETURN NULL;

@@ -147,8 +147,8 @@ BEGIN
         IF own.relations IS NOT NULL AND own.version IS NOT NULL AND attempt.action <> 'create'
             AND (strpos(attempt.positions, ';body=') > 0) IS NOT TRUE
         THEN
-            result.plain := (own.families, own.relations, own.stamps, own.sum - period.version_base, own.version, period.epoch,
-                period.restored_unix_ms)::ringfence.plain_subject;
+            result.plain := (own.families || own.subject, own.relations, own.stamps, own.sum - period.version_base, own.version, period.epoch,
+                period.restored_unix_ms, NULL, NULL)::ringfence.plain_subject;
         END IF;
     ELSIF attempt.positions IS NULL THEN
         RETURN result;

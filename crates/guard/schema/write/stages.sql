@@ -161,31 +161,38 @@ BEGIN
 END $$;
 
 -- Does the work of `check_reads` for an attempt with options, shared scopes or checked reads, and adds the checks that those need.
-CREATE FUNCTION ringfence.judge_reads(attempt ringfence.attempt, is_retry boolean) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.judge_reads(attempt ringfence.attempt, claims jsonb, is_retry boolean) RETURNS ringfence.read_check LANGUAGE plpgsql AS $$
 DECLARE
-    document jsonb := ringfence.document_of(attempt);
+    document jsonb := attempt.document;
     has_summary boolean := document @> '{"summary": true}';
     needs_writer boolean := has_summary AND attempt.positions IS NULL AND NOT ringfence.checks_positions(document);
-    has_further_reads boolean := ringfence.has_further_reads(attempt.positions, attempt.resource);
+    checked_reads text[];
     reads ringfence.read_check;
+    ignored boolean;
 BEGIN
-    IF has_further_reads THEN
-        PERFORM ringfence.queue_behind_readers(attempt.positions, attempt.resource);
+    IF ringfence.has_further_reads(attempt.positions, attempt.resource) THEN
+        checked_reads := ringfence.checked_reads(attempt.positions);
+        ignored := ringfence.queue_behind_readers(checked_reads, attempt.resource) IS NULL;
     END IF;
 
     -- A write with positions has a writer ID and compacts nothing. A sum could look like a change after the summary's position.
     IF needs_writer THEN
-        document := document || '{"positions": ""}';
-        attempt := ringfence.typed_attempt(document);
+        attempt := ringfence.typed_attempt(document || '{"positions": ""}');
     END IF;
     reads := ringfence.check_reads(attempt);
     IF needs_writer THEN
         reads.response_position := NULL;
     END IF;
-    IF has_summary OR has_further_reads OR document @> '{"grant": {"scopes": [{"m": "s"}]}}' THEN
-        reads.plain := NULL;
-    END IF;
 
+    IF (reads.plain).version IS NOT NULL AND reads.rejection IS NULL AND attempt.is_deferred AND has_summary IS NOT TRUE THEN
+        reads.plain := ringfence.with_plain_reads(reads.plain, attempt, claims, checked_reads, reads.writer::uuid);
+        IF (reads.plain).version IS NOT NULL THEN
+            RETURN reads;
+        END IF;
+    END IF;
+    reads.plain := NULL;
+
+    document := ringfence.document_of(attempt);
     IF reads.rejection IS NULL THEN
         reads.rejection := ringfence.check_shared(document, is_admitted => false);
     END IF;

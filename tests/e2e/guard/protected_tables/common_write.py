@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import psycopg
 
+from guard.sql.grants import Grant
 from guard.sql.support import Json, value
 
 from .shop import direct_read, position
@@ -19,14 +20,18 @@ BEGIN = """SELECT verdict, handle FROM ringfence.begin_write(%s, %s, 'sha256:0',
 FINISH = "SELECT ringfence.finish_write(%s, 200, '[]', '', '{}')"
 
 
-def read(database: psycopg.Connection) -> str:
-    """Return the header that an SDK sends after a direct read inside `retry_on_conflict`."""
-    return f"{position(database)},{direct_read(database, 'item/1')},reads=checked,writer={uuid.uuid4().hex}"
+def read(database: psycopg.Connection, *further: str) -> str:
+    """Return the header that an SDK sends after direct reads inside `retry_on_conflict`."""
+    seen = position(database)
+    reads = [direct_read(database, "item/1"), *(f"{resource}={seen}" for resource in further)]
+    return ",".join([seen, *reads, "reads=checked", f"writer={uuid.uuid4().hex}"])
 
 
-def send(database: psycopg.Connection, positions: str, handle: Callable[[], object]) -> Json:
+def send(
+    database: psycopg.Connection, positions: str, handle: Callable[[], object], grant: Grant | None = None
+) -> Json:
     """Make the calls of a write in the caller's transaction."""
-    claims = json.dumps(grant_for("item/1").claims)
+    claims = json.dumps((grant or grant_for("item/1")).claims)
     [(verdict, token)] = database.execute(BEGIN, [claims, str(uuid.uuid4()), positions])
     if verdict["verdict"] == "refused":
         value(database, "SELECT ringfence.reject(%s)", verdict)

@@ -3,6 +3,7 @@
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
+import psycopg
 import pytest
 
 from guard.sql.grants import observe
@@ -14,12 +15,15 @@ from .shop import SHOP, STALE, checked, position
 from .support import CONCLUDE, OK, admit, edit, grant_for, guarded, transaction, write
 
 PRICE = "UPDATE products SET price = price + 1 WHERE id = {}"
+ENABLE = "ALTER TABLE products ENABLE TRIGGER USER"
 WAITS = "SELECT count(*) FROM pg_locks WHERE NOT granted"
 
 
 @pytest.fixture(autouse=True)
 def seen(agent):
     agent.execute(SHOP + ITEMS)
+    # With stamped tables, `item_write` takes the path of `plain_reads.sql`.
+    agent.execute("SELECT ringfence.stamp_tables('item/1'), ringfence.stamp_tables('product/1')")
     return position(agent)
 
 
@@ -44,8 +48,9 @@ def item_write(agent, positions, handler=UPDATE):
         ("product/1", PRICE.format(1)),
         ("product/1", "DELETE FROM products WHERE id = 1"),
         ("product/9", "INSERT INTO products VALUES (9)"),
+        ("product/1", "UPDATE stock SET shelf = shelf + 1 WHERE id = 1"),
     ],
-    ids=["edit", "deletion", "absent"],
+    ids=["edit", "deletion", "absent", "child"],
 )
 def test_change_of_a_read_resource_outside_the_lease_conflicts(agent, person, seen, read, change):
     person.execute(change)
@@ -72,6 +77,61 @@ def test_change_during_the_handler_conflicts(agent, person, seen, read):
     with transaction(agent) as result:
         send(agent, header(seen, read), lambda: person.execute("UPDATE items SET cents = 5"))
     assert (result["outcome"], result["resources"]) == (STALE, [read])
+
+
+@pytest.mark.parametrize("checks_early", [False, True])
+@pytest.mark.parametrize(
+    ("read", "change"),
+    [
+        ("product/1", PRICE.format(1)),
+        ("product/01", PRICE.format(1)),
+        ("product/09", "INSERT INTO products VALUES (9)"),
+        ("product/1", f"ALTER TABLE products DISABLE TRIGGER USER; {PRICE.format(1)}; {ENABLE}"),
+    ],
+    ids=["edit", "spelling", "absent", "no trigger"],
+)
+def test_change_beside_a_plain_update_conflicts(agent, person, seen, read, change, checks_early):
+    def handle():
+        agent.execute(UPDATE)
+        person.execute(change)
+        if checks_early:
+            agent.execute("SELECT ringfence.checkpoint()")
+            pytest.fail("the handler was not stopped")
+
+    with transaction(agent) as result:
+        send(agent, header(seen, "product/2", read), handle)
+    assert result["outcome"] == STALE
+
+
+def test_read_that_is_older_than_the_general_position_counts(agent, person, seen):
+    person.execute(PRICE.format(1))
+    positions = header(position(agent), "product/2", flag=f"product/1={seen},reads=checked")
+    assert item_write(agent, positions, "SELECT 1 / 0")["outcome"] == STALE
+
+
+def test_plain_update_locks_its_reads_again_after_a_rollback(agent, person, seen):
+    handler = f"{UPDATE} SAVEPOINT s; SELECT ringfence.checkpoint(); ROLLBACK TO s"
+    with agent.transaction():
+        send(agent, header(seen, "product/1"), lambda: agent.execute(handler))
+        for table in ("products", "stock"):
+            with pytest.raises(psycopg.errors.LockNotAvailable):
+                person.execute(f"SELECT FROM {table} WHERE id = 1 FOR NO KEY UPDATE NOWAIT")
+
+
+def test_plain_update_yields_to_an_open_insertion_into_what_it_has_read(agent, connect):
+    agent.execute("""CREATE TABLE tags (product integer); CREATE INDEX ON tags (product);
+        SELECT ringfence.protect('tags', 'product/{product}'); SELECT ringfence.stamp_tables('product/1')""")
+    seen = position(agent)
+    first = checked(header(seen, "item/2"), resource="product")
+    observe(agent, grant_for("product/**", "offer/**"))
+    observe(agent, grant_for("item/1"))
+    other = connect()
+    with agent.transaction():
+        verdict = admit(agent, first)
+        agent.execute("INSERT INTO tags VALUES (1)")
+        value(agent, CONCLUDE, first, verdict)
+        assert item_write(other, header(seen, "product/1"))["outcome"] == "busy"
+    assert item_write(other, header(seen, "product/1"))["outcome"] == STALE
 
 
 def test_deletion_of_the_routes_own_resource_conflicts_before_the_handler(agent, person, seen):

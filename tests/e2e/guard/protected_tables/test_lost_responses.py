@@ -53,6 +53,18 @@ def test_record_without_a_response_keeps_the_position_and_the_resources(agent):
     assert dict(look_up(agent, "bob")["kept_headers"]) == position
 
 
+def test_kept_headers_are_evicted_with_the_responses(agent):
+    create(agent, CREATE, None)
+    retire = "SELECT ringfence.retire_before(cluster, tenant, ended_unix_ms + %s) FROM ringfence.operations"
+    agent.execute(retire, [0])
+    assert "kept_headers" in look_up(agent, "ann")
+
+    agent.execute(retire, [1])
+    assert "kept_headers" not in look_up(agent, "ann")
+    [(retry, _)] = agent.execute(BEGIN, [CLAIMS])
+    assert (retry["error"], retry["state"]) == ("answer_too_large", "succeeded")
+
+
 def test_long_list_ends_with_a_star(agent):
     _, result = create(agent, "INSERT INTO items SELECT generate_series(100, 199)", 201)
     assert json.loads(result["created_resources"])[-2:] == ["item/163", "*"]

@@ -6,6 +6,7 @@ import pytest
 from guard.sql.grants import Grant
 from guard.sql.support import value
 
+from .common_write import ITEMS, UPDATE, send
 from .shop import SHOP, STALE, checked, direct_read, position
 from .support import (
     CONCLUDE,
@@ -96,6 +97,19 @@ def test_change_during_the_handler_conflicts(agent, person, seen, checks_early):
             agent.execute("SELECT ringfence.check_so_far()")
             pytest.fail("the handler was not stopped")
     assert (result["outcome"], result["resources"]) == (STALE, ["product/1"])
+
+
+def test_plain_update_is_checked_before_and_after_its_handler(agent, person):
+    def item_write(positions, handle):
+        with transaction(agent) as result:
+            send(agent, positions, handle, Grant("cluster", 1, {"item/1": "x", "product/1": "s"}))
+        return result["outcome"]
+
+    agent.execute(ITEMS + "SELECT ringfence.stamp_tables('item/1'), ringfence.stamp_tables('product/1')")
+    seen = position(agent)
+    assert item_write(seen, lambda: (agent.execute(UPDATE), person.execute(SHELVE))) == STALE
+    assert item_write(seen, lambda: pytest.fail("the handler ran")) == STALE
+    assert item_write(position(agent), lambda: agent.execute(UPDATE)) == OK
 
 
 def test_write_yields_to_an_uncommitted_change(agent, person, seen):

@@ -164,7 +164,10 @@ UNDONE = f"SAVEPOINT s; {UPDATE}; ROLLBACK TO s; INSERT INTO stock VALUES (2, 2)
 def test_an_insertion_beside_an_undone_update_finishes(run, agent):
     for kept in (UPDATE, "DELETE FROM stock WHERE id = 1", "UPDATE stock SET n = 0 WHERE id = 2"):
         assert run(UNDONE + kept)["outcome"] == "action_not_permitted", kept
-    assert run(UNDONE + "SELECT ringfence.check_so_far(); ANALYZE stock")["outcome"] == OK
+    # A commit of autovacuum can make a try `busy`.
+    assert any(
+        run(UNDONE + "SELECT ringfence.check_so_far(); ANALYZE stock")["outcome"] == OK for _ in range(5)
+    )
 
 
 def test_an_undone_update_does_not_hide_that_of_a_row_from_during_the_handler(run, agent, person):
@@ -173,6 +176,34 @@ def test_an_undone_update_does_not_hide_that_of_a_row_from_during_the_handler(ru
         person.execute("INSERT INTO stock VALUES (3, 3)")
         agent.execute("UPDATE stock SET n = 0 WHERE id = 3")
     assert result["outcome"] == "action_not_permitted"
+
+
+@pytest.mark.parametrize("change", ["UPDATE stock SET n = 0 WHERE id = 3", "DELETE FROM stock WHERE id = 3"])
+@pytest.mark.parametrize("is_open_before", [False, True])
+def test_a_lock_on_an_older_row_does_not_hide_the_change_of_a_new_one(
+    run, agent, person, change, is_open_before
+):
+    handler = f"SAVEPOINT s; SELECT FROM stock FOR UPDATE; ROLLBACK TO s; {change}"
+    insertion = "BEGIN; INSERT INTO stock VALUES (3, 3)"
+    if is_open_before:
+        person.execute(insertion)
+        agent.execute("SELECT txid_current()")
+    with guarded(agent, request(version(agent), check_tables=True)) as result:
+        person.execute("COMMIT" if is_open_before else f"{insertion}; COMMIT")
+        agent.execute(handler)
+    assert result["outcome"] == "busy" and "ringfence.exclude('public.stock')" in result["detail"]
+    assert run(handler)["outcome"] == "action_not_permitted"
+
+
+def test_a_plain_update_is_rejected_without_a_scan(run, agent):
+    scans = "SELECT pg_stat_get_xact_numscans('stock'::regclass)"
+    with agent.transaction(force_rollback=True):
+        admit(agent, request(version(agent), check_tables=True))
+        agent.execute(UPDATE)
+        before = value(agent, scans)
+        with pytest.raises(psycopg.DatabaseError, match="not protected"), agent.transaction():
+            agent.execute("SELECT ringfence.check_so_far()")
+        assert value(agent, scans) == before
 
 
 def test_excluding_a_table_also_excludes_its_children(run, agent):

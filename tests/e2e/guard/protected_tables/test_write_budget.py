@@ -13,6 +13,8 @@ from .common_write import ITEMS, UPDATE, read, send
 from .support import dsn_of
 
 MAX_CALLS, MAX_SCANS = 42, 24
+# The calls and scans that a checked read of another resource adds: the first one, and each after it.
+FIRST_READ, NEXT_READ = (19, 15), (5, 6)
 
 CALLS = "SELECT coalesce(sum(calls), 0) FROM pg_stat_xact_user_functions WHERE schemaname = 'ringfence'"
 SCANS = """SELECT sum(pg_stat_get_xact_numscans(oid)) FROM pg_class
@@ -32,11 +34,11 @@ def database(empty, cleanup):
     return superuser
 
 
-def cost_of_write(database: psycopg.Connection, counter: str) -> int:
+def cost_of_write(database: psycopg.Connection, counter: str, *further_reads: str) -> int:
     """Return the lowest of four, because a write may also have to plan its queries, or compact."""
     costs = []
     for _ in range(4):
-        positions = read(database)
+        positions = read(database, *further_reads)
         with database.transaction():
             before = value(database, counter)
             result = send(
@@ -51,6 +53,17 @@ def test_the_common_write_stays_within_its_budget(database):
     calls, scans = cost_of_write(database, CALLS), cost_of_write(database, SCANS)
     print(f"the common write: {calls} calls of PL/pgSQL functions, and {scans} scans of the guard's tables")
     assert 0 < calls <= MAX_CALLS and 0 < scans <= MAX_SCANS
+
+
+def test_further_reads_stay_within_their_budget(database, empty):
+    empty.execute("""CREATE TABLE customers (id integer PRIMARY KEY);
+        INSERT INTO customers SELECT generate_series(1, 8);
+        SELECT ringfence.protect('customers', 'customer/{id}')""")
+    reads = [f"customer/{number}" for number in range(1, 9)]
+    for counter, first, each in zip((CALLS, SCANS), FIRST_READ, NEXT_READ, strict=True):
+        none, one, eight = (cost_of_write(database, counter, *reads[:count]) for count in (0, 1, 8))
+        print(f"with 0, 1 and 8 further reads: {none}, {one} and {eight}")
+        assert 0 < one - none <= first and 0 < eight - one <= 7 * each
 
 
 def test_the_common_write_reads_nothing_about_other_tables(database, empty):
