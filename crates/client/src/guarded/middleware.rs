@@ -38,6 +38,10 @@ pub(super) struct WriteKey(Arc<OnceLock<IdempotencyKey>>);
 #[derive(Clone, Copy)]
 pub(super) struct DeclaredRead;
 
+/// Marks a request to the gateway, which asks its upstream for a position itself, and rejects `Ringfence-Read`.
+#[derive(Clone, Copy)]
+pub(crate) struct ToGateway;
+
 /// The tries of a write so far.
 #[derive(Clone, Default)]
 pub(super) struct Tries {
@@ -204,7 +208,9 @@ impl Middleware for Authorize {
             return self.write(request, extensions, next).await;
         }
         let location = location_of(&request);
-        request.headers_mut().insert(READ_HEADER, HeaderValue::from_static("true"));
+        if extensions.get::<ToGateway>().is_none() {
+            request.headers_mut().insert(READ_HEADER, HeaderValue::from_static("true"));
+        }
         if let Some(call) = self.reads.call_header().and_then(|text| text.parse().ok()) {
             request.headers_mut().insert(CALL_HEADER, call);
         }

@@ -11,8 +11,8 @@ use crate::{
 use bytes::Bytes;
 use http_body_util::BodyExt;
 pub(crate) use keys::WriteKeys;
-pub(crate) use middleware::is_read;
 use middleware::{Authorize, DeclaredRead, Identify, WriteKey};
+pub(crate) use middleware::{ToGateway, is_read};
 use reqwest::{IntoUrl, Method, ResponseBuilderExt, StatusCode, Url, redirect};
 use reqwest_middleware::{ClientWithMiddleware, Middleware, RequestBuilder};
 use std::{fmt, iter::successors, sync::Arc};

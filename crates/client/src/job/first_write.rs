@@ -33,11 +33,13 @@ impl FirstWrite {
         headers: Option<Vec<(String, String)>>,
         body: Option<Vec<u8>>,
     ) -> Box<Self> {
-        let pairs = headers.iter().flatten();
-        let parsed: HeaderMap =
-            pairs.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect();
+        let Some(pairs) = headers else { return Box::default() };
+        let parsed: HeaderMap = pairs
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)))
+            .collect();
 
-        let response = status.zip(body).filter(|_| headers.is_some()).and_then(|(status, body)| {
+        let response = status.zip(body).and_then(|(status, body)| {
             let mut response = Response::builder().status(status).body(body.into()).ok()?;
             response.headers_mut().clone_from(&parsed);
             Some(response)

@@ -10,7 +10,8 @@ impl<'a> JobWrite<'a> {
     /// Calls a function that reads, decides and makes the step's write, and calls it again after a conflict.
     ///
     /// The rules are those of [`LeaseView::retry_on_conflict`](crate::LeaseView::retry_on_conflict). `http` is the step's
-    /// client. Approvals work as for any write, and so does [`Self::to_gateway`], after reads through the function's client.
+    /// client. Approvals work as for any write, and so does [`Self::to_gateway`], after reads that the function's client
+    /// sends with the run's token in `bearer_auth`.
     ///
     /// ```no_run
     /// # use ringfence_client::job::Job;

@@ -217,6 +217,8 @@ impl WorkerBuilder {
             .await?;
         let http = http.with(RefuseOldAddresses(Arc::clone(&strict.moves)));
         let http = http.with(CountReads(Arc::clone(&strict.reads_sent)));
+        let token = strict.taken.run().token.as_deref().unwrap_or_default();
+        let http = http.with(MarkGatewayReads(format!("Bearer {token}")));
         Ok(Job { strict: Arc::new(strict), http, pause: None })
     }
 }
@@ -242,6 +244,24 @@ impl Middleware for CountReads {
         next: Next<'_>,
     ) -> reqwest_middleware::Result<reqwest::Response> {
         self.0.fetch_add(u64::from(guarded::is_read(&request, extensions)), Ordering::Relaxed);
+        next.run(request, extensions).await
+    }
+}
+
+/// Has the run's credential, which only a request to the gateway carries.
+struct MarkGatewayReads(String);
+
+#[async_trait::async_trait]
+impl Middleware for MarkGatewayReads {
+    async fn handle(
+        &self,
+        request: reqwest::Request,
+        extensions: &mut http::Extensions,
+        next: Next<'_>,
+    ) -> reqwest_middleware::Result<reqwest::Response> {
+        if request.headers().get(http::header::AUTHORIZATION).is_some_and(|value| value == self.0.as_str()) {
+            extensions.insert(guarded::ToGateway);
+        }
         next.run(request, extensions).await
     }
 }
