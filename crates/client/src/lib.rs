@@ -92,6 +92,9 @@ pub mod settings;
 mod tls;
 mod token;
 mod transport;
+#[cfg(test)]
+mod vectors;
+mod verdict;
 mod wait;
 mod write_set;
 

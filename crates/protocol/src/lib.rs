@@ -46,6 +46,8 @@ pub mod operation;
 mod pattern;
 pub mod planted;
 pub mod problem;
+#[doc(hidden)]
+pub mod proof;
 mod read_positions;
 #[cfg(feature = "json")]
 #[doc(hidden)]

@@ -1,9 +1,10 @@
 //! API errors: RFC 9457 problem details with stable codes.
 //!
-//! A new code does not compile without a status, category, resolver, title and advice.
+//! A new code does not compile without a status, category, resolver, proofs, title and advice.
 use crate::{
     Fence, LeaseId, Mode, OperationId, OperationState, ResourceChanges, RunId, Scope,
     api::{Conflict, LeaseState},
+    proof::Proof,
 };
 use alloc::{
     borrow::ToOwned,
@@ -51,7 +52,7 @@ pub enum Resolver {
 }
 
 macro_rules! codes {
-    ($( $(#[$doc:meta])* $name:ident = $text:literal, $status:literal, $category:ident, $resolver:ident, $retryable:literal, $title:literal, $advice:literal; )*) => {
+    ($( $(#[$doc:meta])* $name:ident = $text:literal, $status:literal, $category:ident, $resolver:ident, $retryable:literal, $guard:ident / $gateway:ident, $title:literal, $advice:literal; )*) => {
         /// A stable, machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
@@ -98,6 +99,20 @@ macro_rules! codes {
                 match self { $(Self::$name => $retryable,)* Self::Other => false }
             }
 
+            /// Returns what the error proves about a write, if a guard has sent it.
+            #[doc(hidden)]
+            #[must_use]
+            pub const fn proof_from_guard(self) -> Proof {
+                match self { $(Self::$name => Proof::$guard,)* Self::Other => Proof::Inconclusive }
+            }
+
+            /// Returns what the error proves about a write, if the gateway has sent it.
+            #[doc(hidden)]
+            #[must_use]
+            pub const fn proof_from_gateway(self) -> Proof {
+                match self { $(Self::$name => Proof::$gateway,)* Self::Other => Proof::Inconclusive }
+            }
+
             /// Returns a short title that is the same for every occurrence.
             #[must_use]
             pub const fn title(self) -> &'static str {
@@ -113,138 +128,140 @@ macro_rules! codes {
     };
 }
 
+// The pair `A / B` is what the error proves about a write, from a guard and from the gateway. The gateway returns its 503s
+// before it sends anything, or else with the operation's state. A guard's can come after its handler has run.
 codes! {
-    MalformedJson = "malformed_json", 400, Invalid, Caller, false, "The body is not valid JSON",
+    MalformedJson = "malformed_json", 400, Invalid, Caller, false, Rejected / Rejected, "The body is not valid JSON",
         "Send one JSON object in UTF-8.";
-    UnknownField = "unknown_field", 400, Invalid, Caller, false, "The body contains an unknown field",
+    UnknownField = "unknown_field", 400, Invalid, Caller, false, Rejected / Rejected, "The body contains an unknown field",
         "Correct or remove the field named in `field`. Unknown fields are never ignored.";
-    DuplicateField = "duplicate_field", 400, Invalid, Caller, false, "The body contains a duplicate field",
+    DuplicateField = "duplicate_field", 400, Invalid, Caller, false, Rejected / Rejected, "The body contains a duplicate field",
         "Send each field only once per object.";
-    InvalidField = "invalid_field", 400, Invalid, Caller, false, "A field has an invalid value",
+    InvalidField = "invalid_field", 400, Invalid, Caller, false, Rejected / Rejected, "A field has an invalid value",
         "Correct the field named in `field`.";
-    InvalidResource = "invalid_resource", 400, Invalid, Caller, false, "A resource ID or scope is malformed",
+    InvalidResource = "invalid_resource", 400, Invalid, Caller, false, Rejected / Rejected, "A resource ID or scope is malformed",
         "Use 1-16 segments of `A-Z a-z 0-9 . _ ~ : @ + -` joined by `/`; a scope may end in `/**`.";
-    IdempotencyKeyMissing = "idempotency_key_missing", 400, Invalid, Caller, false, "The Idempotency-Key header is missing",
+    IdempotencyKeyMissing = "idempotency_key_missing", 400, Invalid, Caller, false, Rejected / Rejected, "The Idempotency-Key header is missing",
         "Generate one key per intended action, store it, and send it with every attempt.";
-    IdempotencyKeyInvalid = "idempotency_key_invalid", 400, Invalid, Caller, false, "The Idempotency-Key is malformed",
+    IdempotencyKeyInvalid = "idempotency_key_invalid", 400, Invalid, Caller, false, Rejected / Rejected, "The Idempotency-Key is malformed",
         "Send 1-255 bytes, either as a quoted structured-field string or unquoted using only `A-Z \
          a-z 0-9 . _ : -`.";
-    InvalidPrecondition = "invalid_precondition", 400, Invalid, Caller, false, "A precondition header is malformed",
+    InvalidPrecondition = "invalid_precondition", 400, Invalid, Caller, false, Rejected / Rejected, "A precondition header is malformed",
         "Send `If-Match` with the quoted strong ETag from your last read.";
-    Unauthenticated = "unauthenticated", 401, Unauthorized, Caller, false, "The credential is missing or invalid",
+    Unauthenticated = "unauthenticated", 401, Unauthorized, Caller, false, NotAdmitted / NotAdmitted, "The credential is missing or invalid",
         "Send `Authorization: Bearer` with a token issued by this cluster.";
-    CredentialExpired = "credential_expired", 401, Unauthorized, Caller, false, "The credential has expired",
+    CredentialExpired = "credential_expired", 401, Unauthorized, Caller, false, NotAdmitted / NotAdmitted, "The credential has expired",
         "Ask the orchestrator for a new run.";
-    CredentialRevoked = "credential_revoked", 401, Unauthorized, Human, false, "The credential was revoked",
+    CredentialRevoked = "credential_revoked", 401, Unauthorized, Human, false, NotAdmitted / NotAdmitted, "The credential was revoked",
         "Stop using this credential and ask an admin why it was revoked.";
-    Forbidden = "forbidden", 403, Forbidden, Human, false, "The credential lacks permission for this request",
+    Forbidden = "forbidden", 403, Forbidden, Human, false, NotAdmitted / NotAdmitted, "The credential lacks permission for this request",
         "If a role is missing, use a token that has it, or the run's own credential.";
-    OutsideAllowance = "outside_allowance", 403, Forbidden, Human, false, "The scope is outside the allow list of the run",
+    OutsideAllowance = "outside_allowance", 403, Forbidden, Human, false, NotAdmitted / NotAdmitted, "The scope is outside the allow list of the run",
         "Request scopes within the run's `allow` list, or have the orchestrator create a run that \
          allows them.";
-    OutOfScope = "out_of_scope", 403, Forbidden, Caller, false, "The grant does not cover this resource",
+    OutOfScope = "out_of_scope", 403, Forbidden, Caller, false, NotAdmitted / NotAdmitted, "The grant does not cover this resource",
         "Acquire a lease whose write set covers this resource, and send its grant.";
-    ActionNotPermitted = "action_not_permitted", 403, Forbidden, Caller, false, "The grant does not allow this action",
+    ActionNotPermitted = "action_not_permitted", 403, Forbidden, Caller, false, NotAdmitted / NotAdmitted, "The grant does not allow this action",
         "Acquire an exclusive or optimistic lease that allows this action on this scope.";
-    SelfApproval = "self_approval", 403, Forbidden, Human, false, "Requesters cannot approve their own operations",
+    SelfApproval = "self_approval", 403, Forbidden, Human, false, NotAdmitted / NotAdmitted, "Requesters cannot approve their own operations",
         "Ask another approver.";
-    NotFound = "not_found", 404, NotFound, Caller, false, "The path or object was not found",
+    NotFound = "not_found", 404, NotFound, Caller, false, NotAdmitted / NotAdmitted, "The path or object was not found",
         "Check the path and the ID. Objects of other tenants are not visible.";
-    MethodNotAllowed = "method_not_allowed", 405, Invalid, Caller, false, "The method is not allowed for this path",
+    MethodNotAllowed = "method_not_allowed", 405, Invalid, Caller, false, Rejected / Rejected, "The method is not allowed for this path",
         "Use one of the methods in `Allow`.";
-    WriteSetConflict = "write_set_conflict", 409, Conflict, Wait, true, "Another lease holds part of the write set",
+    WriteSetConflict = "write_set_conflict", 409, Conflict, Wait, true, NotAdmitted / Deferred, "Another lease holds part of the write set",
         "Retry later, or set `wait_ms` to join the wait queue. `conflicts` lists the blocking leases.";
-    Deadlock = "deadlock", 409, Conflict, Caller, false, "Waiting would cause a deadlock between runs",
+    Deadlock = "deadlock", 409, Conflict, Caller, false, NotAdmitted / NotAdmitted, "Waiting would cause a deadlock between runs",
         "Release the run's leases, then request all scopes in one write set.";
-    AlreadyHeld = "already_held", 409, Conflict, Caller, false, "The run already holds an overlapping lease",
+    AlreadyHeld = "already_held", 409, Conflict, Caller, false, NotAdmitted / NotAdmitted, "The run already holds an overlapping lease",
         "Use the lease named in `lease`, or release it first.";
-    StaleFence = "stale_fence", 409, Stale, Reread, false, "The fencing token is stale",
+    StaleFence = "stale_fence", 409, Stale, Reread, false, NotAdmitted / NotAdmitted, "The fencing token is stale",
         "Stop writing with this grant. Acquire a new lease, reread the resource and recompute the \
          change.";
-    GrantExpired = "grant_expired", 409, Stale, Caller, false, "The grant has expired",
+    GrantExpired = "grant_expired", 409, Stale, Caller, false, NotAdmitted / NotAdmitted, "The grant has expired",
         "Renew the lease and retry with the new grant.";
-    OperationInProgress = "operation_in_progress", 409, Busy, Wait, true, "An operation is in progress",
+    OperationInProgress = "operation_in_progress", 409, Busy, Wait, true, InProgress / InProgress, "An operation is in progress",
         "Wait for the operation to finish, then retry.";
-    OutcomeUnknown = "outcome_unknown", 409, Conflict, Human, false, "The outcome of an earlier operation is unknown",
+    OutcomeUnknown = "outcome_unknown", 409, Conflict, Human, false, Unresolved / Unresolved, "The outcome of an earlier operation is unknown",
         "Check the outcome at the target and resolve the operation. Do not execute it again.";
-    InvalidTransition = "invalid_transition", 409, Conflict, Reread, false, "The current state does not allow this transition",
+    InvalidTransition = "invalid_transition", 409, Conflict, Reread, false, NotAdmitted / NotAdmitted, "The current state does not allow this transition",
         "Read the current state and check whether the request still applies.";
-    Canceled = "canceled", 409, Conflict, Caller, false, "The request was canceled",
+    Canceled = "canceled", 409, Conflict, Caller, false, NotAdmitted / Rejected, "The request was canceled",
         "To make the request again, use a new idempotency key.";
-    ApprovalRequired = "approval_required", 409, Conflict, Human, false, "The action requires approval",
+    ApprovalRequired = "approval_required", 409, Conflict, Human, false, Pending / Pending, "The action requires approval",
         "Ask an approver to approve the operation.";
-    ApprovalPending = "approval_pending", 409, Busy, Wait, true, "The approval is pending",
+    ApprovalPending = "approval_pending", 409, Busy, Wait, true, Pending / Pending, "The approval is pending",
         "Wait for the approver's decision, then retry.";
-    ApprovalDenied = "approval_denied", 409, Conflict, Human, false, "The approval was denied",
+    ApprovalDenied = "approval_denied", 409, Conflict, Human, false, NotAdmitted / Rejected, "The approval was denied",
         "Do not retry. Contact the approver.";
-    ApprovalExpired = "approval_expired", 409, Stale, Human, false, "The approval has expired",
+    ApprovalExpired = "approval_expired", 409, Stale, Human, false, NotAdmitted / Rejected, "The approval has expired",
         "If the operation has started, read its approval again to get a new statement. Otherwise \
          the operation is canceled; create a new one.";
-    ApprovalMismatch = "approval_mismatch", 409, Conflict, Human, false, "The approval does not match the request",
+    ApprovalMismatch = "approval_mismatch", 409, Conflict, Human, false, NotAdmitted / NotAdmitted, "The approval does not match the request",
         "Request approval for this exact command.";
-    ApprovalConsumed = "approval_consumed", 409, Conflict, Human, false, "The approval has already been used",
+    ApprovalConsumed = "approval_consumed", 409, Conflict, Human, false, NotAdmitted / NotAdmitted, "The approval has already been used",
         "Request a new approval.";
-    RunEnded = "run_ended", 409, Conflict, Caller, false, "The run has ended",
+    RunEnded = "run_ended", 409, Conflict, Caller, false, NotAdmitted / NotAdmitted, "The run has ended",
         "Create a new run.";
-    LeaseEnded = "lease_ended", 410, Gone, Reread, false, "The lease has ended",
+    LeaseEnded = "lease_ended", 410, Gone, Reread, false, NotAdmitted / NotAdmitted, "The lease has ended",
         "Stop the work under this lease. Acquire a new lease, reread the resource and recompute \
          the change.";
-    RevisionCompacted = "revision_compacted", 410, Gone, Reread, false, "The revision has been compacted",
+    RevisionCompacted = "revision_compacted", 410, Gone, Reread, false, NotAdmitted / NotAdmitted, "The revision has been compacted",
         "Restart without `after`.";
-    StaleVersion = "stale_version", 412, Stale, Reread, false, "The resource has changed since it was read",
+    StaleVersion = "stale_version", 412, Stale, Reread, false, Rejected / Rejected, "The resource has changed since it was read",
         "Reread the resource and recompute the change. Do not resend the same body.";
-    BodyTooLarge = "body_too_large", 413, Invalid, Caller, false, "The request body is too large",
+    BodyTooLarge = "body_too_large", 413, Invalid, Caller, false, Rejected / Rejected, "The request body is too large",
         "Reduce the body or split it across requests.";
-    UnsupportedMediaType = "unsupported_media_type", 415, Invalid, Caller, false, "The content type is not supported",
+    UnsupportedMediaType = "unsupported_media_type", 415, Invalid, Caller, false, Rejected / Rejected, "The content type is not supported",
         "Use the content type given in `detail`.";
-    RateLimited = "rate_limited", 429, Busy, Wait, true, "The credential exceeded its rate limit",
+    RateLimited = "rate_limited", 429, Busy, Wait, true, NotAdmitted / NotAdmitted, "The credential exceeded its rate limit",
         "Retry after `retry_after_ms`.";
-    HeadersTooLarge = "headers_too_large", 431, Invalid, Caller, false, "The request headers are too large",
+    HeadersTooLarge = "headers_too_large", 431, Invalid, Caller, false, NotAdmitted / NotAdmitted, "The request headers are too large",
         "Send fewer or smaller headers.";
-    ScopeTooBroad = "scope_too_broad", 422, Invalid, Caller, false, "The scope is too broad",
+    ScopeTooBroad = "scope_too_broad", 422, Invalid, Caller, false, Rejected / Rejected, "The scope is too broad",
         "Use a narrower scope with at least two segments, such as `release/prod-eu`. Policy can \
          require more.";
-    FingerprintConflict = "fingerprint_conflict", 422, Conflict, Caller, false, "The idempotency key was used for a different request",
+    FingerprintConflict = "fingerprint_conflict", 422, Conflict, Caller, false, KeyUsed / KeyUsed, "The idempotency key was used for a different request",
         "Use a new key for a new command. To retry, send the original request unchanged.";
-    MutableReference = "mutable_reference", 422, Invalid, Caller, false, "The command contains a mutable reference",
+    MutableReference = "mutable_reference", 422, Invalid, Caller, false, Rejected / Rejected, "The command contains a mutable reference",
         "Use a digest, a full commit ID or an exact version.";
-    InexactNumber = "inexact_number", 422, Invalid, Caller, false, "A number cannot be represented exactly",
+    InexactNumber = "inexact_number", 422, Invalid, Caller, false, Rejected / Rejected, "A number cannot be represented exactly",
         "Send an integer whose magnitude is below 2^53, or a decimal string.";
-    LimitExceeded = "limit_exceeded", 422, Busy, Caller, false, "A limit was exceeded",
+    LimitExceeded = "limit_exceeded", 422, Busy, Caller, false, NotAdmitted / NotAdmitted, "A limit was exceeded",
         "See `detail` for the limit, then release unused objects or reduce the request.";
-    LeaseForbidden = "lease_forbidden", 422, Invalid, Caller, false, "Policy forbids this lease",
+    LeaseForbidden = "lease_forbidden", 422, Invalid, Caller, false, NotAdmitted / NotAdmitted, "Policy forbids this lease",
         "Use `optimistic` mode and write with `If-Match`.";
-    ScopeUnknown = "scope_unknown", 422, Invalid, Caller, false, "The scope is not registered",
+    ScopeUnknown = "scope_unknown", 422, Invalid, Caller, false, NotAdmitted / NotAdmitted, "The scope is not registered",
         "Use a registered scope, or ask an admin to add it to `registered` in the policies.";
-    AnswerTooLarge = "answer_too_large", 422, Gone, Owner, false, "The operation completed, but its response was too large or secret",
+    AnswerTooLarge = "answer_too_large", 422, Gone, Owner, false, KeyUsed / KeyUsed, "The operation completed, but its response was too large or secret",
         "Read the resource; the operation will not run again.";
-    KeyRetired = "key_retired", 422, Gone, Caller, false, "The idempotency key was used and its result is no longer retained",
+    KeyRetired = "key_retired", 422, Gone, Caller, false, KeyUsed / KeyUsed, "The idempotency key was used and its result is no longer retained",
         "Check the outcome at the target. The operation will not run again with this key.";
-    InvariantViolated = "invariant_violated", 422, Conflict, Caller, false, "The command violates an invariant of the target",
+    InvariantViolated = "invariant_violated", 422, Conflict, Caller, false, Rejected / Rejected, "The command violates an invariant of the target",
         "Read `detail` and change the command.";
-    PreconditionRequired = "precondition_required", 428, Invalid, Caller, false, "A version or a grant is missing",
+    PreconditionRequired = "precondition_required", 428, Invalid, Caller, false, Rejected / Rejected, "A version or a grant is missing",
         "Read the resource, then send `If-Match` with its ETag and `Ringfence-Grant` with a grant.";
-    Internal = "internal", 500, Internal, Operator, false, "An internal error occurred",
+    Internal = "internal", 500, Internal, Operator, false, Inconclusive / Inconclusive, "An internal error occurred",
         "Report the request ID to the operator.";
-    NoLeader = "no_leader", 503, Unavailable, Wait, true, "The cluster has no leader",
+    NoLeader = "no_leader", 503, Unavailable, Wait, true, Lost / Deferred, "The cluster has no leader",
         "Retry with the same Idempotency-Key.";
-    Overloaded = "overloaded", 503, Unavailable, Wait, true, "The node is at capacity",
+    Overloaded = "overloaded", 503, Unavailable, Wait, true, Lost / Deferred, "The node is at capacity",
         "See `detail` for the limit that was reached. Retry later with the same Idempotency-Key.";
-    Busy = "busy", 503, Unavailable, Wait, true, "The target database is busy or the upstream is unavailable",
+    Busy = "busy", 503, Unavailable, Wait, true, Busy / Unavailable, "The target database is busy or the upstream is unavailable",
         "Retry the request later.";
-    StorageFull = "storage_full", 503, Unavailable, Operator, true, "The disk is full",
+    StorageFull = "storage_full", 503, Unavailable, Operator, true, Lost / Unavailable, "The disk is full",
         "Free disk space on the node. No data was lost.";
-    ShuttingDown = "shutting_down", 503, Unavailable, Wait, true, "The node is shutting down",
+    ShuttingDown = "shutting_down", 503, Unavailable, Wait, true, Lost / Unavailable, "The node is shutting down",
         "Retry on another node.";
-    IndexRebuilding = "index_rebuilding", 503, Unavailable, Wait, true, "An index is being rebuilt",
+    IndexRebuilding = "index_rebuilding", 503, Unavailable, Wait, true, Lost / Unavailable, "An index is being rebuilt",
         "Retry the request later.";
-    OutcomeUncertain = "outcome_uncertain", 503, Unavailable, Wait, true, "The request was accepted, but its outcome is unknown",
+    OutcomeUncertain = "outcome_uncertain", 503, Unavailable, Wait, true, Lost / Lost, "The request was accepted, but its outcome is unknown",
         "Retry with the same Idempotency-Key to get the outcome.";
-    AssignmentFinished = "assignment_finished", 410, Gone, Caller, false, "The job has already finished",
+    AssignmentFinished = "assignment_finished", 410, Gone, Caller, false, NotAdmitted / NotAdmitted, "The job has already finished",
         "Acknowledge the message without doing the work. Give a new job a new name.";
-    AssignmentExpired = "assignment_expired", 410, Gone, Caller, false, "The job has expired or was canceled",
+    AssignmentExpired = "assignment_expired", 410, Gone, Caller, false, NotAdmitted / NotAdmitted, "The job has expired or was canceled",
         "If `state` is `canceled`, drop the job. Otherwise have the orchestrator assign it again, which keeps its history and its keys.";
-    ForeignAssignment = "foreign_assignment", 403, Forbidden, Caller, false, "The job is not for this worker",
+    ForeignAssignment = "foreign_assignment", 403, Forbidden, Caller, false, NotAdmitted / NotAdmitted, "The job is not for this worker",
         "Use a token of the same cluster and tenant, whose name the job lists in `workers`.";
 }
 

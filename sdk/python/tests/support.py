@@ -50,6 +50,16 @@ def response(
     return httpx.Response(status, json=body, headers=named, request=request or httpx.Request("POST", URL))
 
 
+def response_from(vector: Any) -> httpx.Response:
+    headers = {"Content-Type": "application/problem+json"} if "body" in vector else {}
+    return httpx.Response(
+        vector["status"],
+        json=vector.get("body"),
+        headers=headers | vector.get("headers", {}),
+        request=httpx.Request("POST", URL),
+    )
+
+
 class Clock:
     def __init__(self) -> None:
         self.elapsed_s = 0.0

@@ -1,52 +1,36 @@
 """A response counts as a rejection only if it proves that the write had no effect."""
 
+from itertools import compress
 from types import SimpleNamespace
 
 import httpx
 import pytest
 
+from ringfence._request.evidence import evidence_in
+from ringfence._request.proof_table import CODES
 from ringfence._request.redirects import RedirectTrace
-from ringfence._request.responses import deciding_response, evidence_in, guard_of, is_gateway_read, is_success
+from ringfence._request.responses import deciding_response, guard_of, is_gateway_read, is_success
+from ringfence._request.verdict import verdict_of
 
-from .support import URL, response
-
-
-@pytest.mark.parametrize(
-    ("statuses", "evidence"),
-    [
-        ((200, 204, 299), "done"),
-        ((300, 307, 400, 409, 412, 429, 498), "rejected"),
-        ((302, 303, 408, 499, 500, 504), None),
-    ],
-)
-def test_a_bare_status(statuses, evidence):
-    for status in statuses:
-        assert evidence_in(response(status)) == evidence, status
+from .support import URL, response, response_from, vectors
 
 
-@pytest.mark.parametrize(
-    ("received", "evidence"),
-    [
-        (response(303, outcome="created"), "done"),
-        (response(400, outcome="replayed"), "rejected"),
-        (response(404, state="succeeded"), "done"),
-        (response(500, state="failed"), "rejected"),
-        (response(200, state="unknown"), None),
-        (response(409, error="operation_in_progress"), None),
-        (response(409, {"error": "outcome_unknown"}), None),
-    ],
-)
-def test_a_guard_or_gateway_overrules_the_status(received, evidence):
-    assert evidence_in(received) == evidence
+def responses_of(case):
+    for code in case.get("guard", ()):
+        yield response_from({"status": CODES[code][0], "body": {"error": code}})
+    for code in case.get("gateway", ()):
+        yield response(CODES[code][0], error=code)
+    yield from map(response, case.get("statuses", ()))
+    yield from map(response_from, case.get("others", ()))
 
 
-@pytest.mark.parametrize(
-    ("state", "evidence"),
-    [(None, None), ("running", None), ("unknown", None), ("succeeded", "done"), ("failed", "spent")],
-)
-def test_an_error_about_the_key_describes_the_earlier_write(state, evidence):
-    for code in ("fingerprint_conflict", "key_retired", "answer_too_large"):
-        assert evidence_in(response(422, {"error": code, "state": state})) == evidence
+@pytest.mark.parametrize("case", vectors("responses"), ids=lambda case: case["name"])
+def test_a_verdict_agrees_with_the_other_clients(case):
+    for received in responses_of(case):
+        for earlier, expected in case["verdicts"].items():
+            evidence, key, *flags = verdict_of(received, earlier)
+            words = [evidence, key, *compress(("resend", "conflict", "binds", "stored"), flags)]
+            assert " ".join(words) == expected, (earlier, received, received.headers, received.text)
 
 
 @pytest.mark.parametrize(("sends", "evidence"), [(1, "rejected"), (2, None)])

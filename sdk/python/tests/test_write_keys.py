@@ -1,12 +1,19 @@
 """A retry with a new key repeats a write, and a new write with an old key is lost."""
 
+import json
+from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
+import httpx
 import pytest
 
 from ringfence import InvalidRequest
 from ringfence._keys.route import Part
-from ringfence._keys.write_keys import Identity, Outcome, WriteKeys
+from ringfence._keys.write_keys import MAX_UNSETTLED, Identity, WriteKeys
+from ringfence._request.exchange import KEY, Exchange, key_of
+
+from .support import URL, response_from, vectors
 
 POST = Identity("POST", "/orders", "body", operation="", tenant=(), route=())
 PUT = replace(POST, method="PUT")
@@ -23,7 +30,7 @@ def begin(keys, identity=POST, lease="lease_1"):
 
 def send(keys, outcome, identity=POST, lease="lease_1"):
     write = begin(keys, identity, lease)
-    keys.settle(write, outcome)
+    keys.settle(write, "free" if outcome == "done" else outcome, is_done=outcome == "done")
     return write
 
 
@@ -34,11 +41,11 @@ def assert_ambiguous(keys, lost, identity=POST, lease="lease_1"):
     assert (error.code, error.key, error.in_doubt) == ("idempotency_key_missing", lost.key, True)
 
 
-@pytest.mark.parametrize("outcome", Outcome)
+@pytest.mark.parametrize("outcome", ["done", "free", "pending", "open"])
 def test_an_equal_request_keeps_the_key_until_a_response_settles_it(keys, outcome):
     first = send(keys, outcome)
     second, is_retry = keys.begin(POST, "lease_1")
-    is_unsettled = outcome in (Outcome.UNKNOWN, Outcome.PENDING)
+    is_unsettled = outcome in ("open", "pending")
     assert (second.key == first.key, second.is_retry, is_retry) == (is_unsettled,) * 3
 
 
@@ -47,8 +54,8 @@ def test_concurrent_equal_requests_are_separate_writes(keys):
 
 
 def test_a_settled_retry_frees_the_request(keys):
-    lost = send(keys, Outcome.UNKNOWN)
-    assert send(keys, Outcome.UNKNOWN).key == send(keys, Outcome.RECORDED).key == lost.key
+    lost = send(keys, "open")
+    assert send(keys, "open").key == send(keys, "done").key == lost.key
     assert begin(keys).key != lost.key
 
 
@@ -57,13 +64,13 @@ def test_a_settled_retry_frees_the_request(keys):
     [{"content": "other"}, {"target": "/mail"}, {"method": "PUT"}, {"tenant": (Part("x-tenant", "b"),)}],
 )
 def test_a_different_request_is_not_a_retry(keys, change):
-    lost = send(keys, Outcome.UNKNOWN)
-    assert send(keys, Outcome.RECORDED, replace(POST, **change)).key != lost.key
+    lost = send(keys, "open")
+    assert send(keys, "done", replace(POST, **change)).key != lost.key
     assert begin(keys).key == lost.key
 
 
 def test_an_equal_request_is_ambiguous_while_a_later_write_may_have_applied(keys):
-    lost = send(keys, Outcome.UNKNOWN)
+    lost = send(keys, "open")
     for overtaken in [keys.overtake(), keys.overtake()]:
         assert_ambiguous(keys, lost)
         keys.retract(overtaken)
@@ -71,35 +78,35 @@ def test_an_equal_request_is_ambiguous_while_a_later_write_may_have_applied(keys
 
 
 def test_an_equal_request_is_ambiguous_under_another_lease_or_route(keys):
-    lost = send(keys, Outcome.UNKNOWN)
+    lost = send(keys, "open")
     assert_ambiguous(keys, lost, lease="lease_2")
     assert_ambiguous(keys, lost, replace(POST, route=(Part("x-store", "b"),)))
 
 
 @pytest.mark.parametrize(
-    ("outcome", "identity"), [(Outcome.PENDING, POST), (Outcome.UNKNOWN, replace(POST, operation="once-1"))]
+    ("outcome", "identity"), [("pending", POST), ("open", replace(POST, operation="once-1"))]
 )
 def test_a_pending_or_run_once_write_keeps_its_key_under_another_lease(keys, outcome, identity):
     assert send(keys, outcome, identity).key == begin(keys, identity, "lease_2").key
 
 
-@pytest.mark.parametrize(("outcome", "is_retry"), [(Outcome.RECORDED, False), (Outcome.REJECTED, True)])
+@pytest.mark.parametrize(("outcome", "is_retry"), [("done", False), ("free", True)])
 def test_an_overwritten_update_is_sent_again_as_a_new_write(keys, outcome, is_retry):
-    lost = send(keys, Outcome.UNKNOWN, PUT)
+    lost = send(keys, "open", PUT)
     send(keys, outcome, replace(PUT, content="other"))
     assert (begin(keys, PUT).key == lost.key) is is_retry
 
 
 def test_a_request_that_still_has_its_key_continues_its_write(keys):
-    lost = send(keys, Outcome.UNKNOWN)
+    lost = send(keys, "open")
     assert keys.resume("other") is None
-    keys.settle(keys.resume(lost.key), Outcome.RECORDED)
+    keys.settle(keys.resume(lost.key), "free")
     assert begin(keys).key != lost.key
 
 
 def test_a_post_does_not_overwrite_a_lost_update(keys):
-    lost = send(keys, Outcome.UNKNOWN, PUT)
-    send(keys, Outcome.RECORDED)
+    lost = send(keys, "open", PUT)
+    send(keys, "done")
     assert begin(keys, PUT).key == lost.key
 
 
@@ -107,17 +114,47 @@ def test_a_retry_among_several_lost_updates_takes_its_own_key(keys):
     other = replace(PUT, content="other")
     first, second = begin(keys, PUT), begin(keys, other)
     for write in (first, second):
-        keys.settle(write, Outcome.UNKNOWN)
+        keys.settle(write, "open")
     assert begin(keys, other).key == second.key != first.key
 
 
 def test_a_resumed_request_that_is_lost_again_can_be_retried(keys):
-    lost = send(keys, Outcome.UNKNOWN)
-    keys.settle(keys.resume(lost.key), Outcome.UNKNOWN)
+    lost = send(keys, "open")
+    keys.settle(keys.resume(lost.key), "open")
     assert begin(keys).id is lost.id
 
 
-def test_only_the_oldest_write_beyond_the_limit_is_evicted(keys, monkeypatch):
-    monkeypatch.setattr("ringfence._keys.write_keys.MAX_UNSETTLED", 2)
-    lost = [send(keys, Outcome.UNKNOWN, replace(POST, content=each)) for each in "abc"]
-    assert [bool(keys.resume(each.key)) for each in lost] == [False, True, True]
+def test_the_limit_is_that_of_the_other_clients():
+    vector = json.loads((Path(__file__).parents[2] / "vectors/write-keys.json").read_bytes())
+    assert vector["limit"] == MAX_UNSETTLED
+
+
+def exchange_with(keys, request, write):
+    with suppress(httpx.ReadError), (exchange := Exchange(keys, request, write.get("lease", "A"))):
+        exchange.add_key(request)
+        if (gets := write["gets"]) == "lost":
+            raise httpx.ReadError("lost")
+        received = response_from(
+            {"status": gets} if isinstance(gets, int) else {"status": 409, "body": {"error": gets}}
+        )
+        received.request = request
+        exchange.settle(received)
+
+
+@pytest.mark.parametrize("case", vectors("write-keys"), ids=lambda case: case["name"])
+def test_a_sequence_has_the_keys_of_the_other_clients(keys, case, monkeypatch, caplog):
+    monkeypatch.setattr("ringfence._keys.write_keys.MAX_UNSETTLED", case.get("limit", MAX_UNSETTLED))
+    seen = []
+    for write in case["writes"]:
+        headers = {KEY: seen[write["given"] - 1]} if "given" in write else {}
+        request = httpx.Request(case.get("method", "POST"), URL, content=write["body"], headers=headers)
+        if "refused" in write:
+            with pytest.raises(InvalidRequest) as raised:
+                exchange_with(keys, request, write)
+            assert raised.value.key == seen[write["refused"] - 1]
+            continue
+
+        exchange_with(keys, request, write)
+        seen = list(dict.fromkeys([*seen, key_of(request)]))
+        assert seen.index(key_of(request)) + 1 == write["key"], write
+    assert [number for number, key in enumerate(seen, 1) if key in caplog.text] == case.get("evicted", [])

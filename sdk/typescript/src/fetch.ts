@@ -5,7 +5,6 @@ import { checkDuration, now, sleep } from "./common/time.js";
 import { observers } from "./job/observer.js";
 import { checkNotRefused } from "./job/refusals.js";
 import { checkStepRun, noteRequest, runningStep } from "./job/step.js";
-import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease.js";
 import { Attempt } from "./once/attempt.js";
@@ -26,6 +25,7 @@ import { readsOf, type WritePositions, WriteReads } from "./request/reads.js";
 import { fetchEachHop } from "./request/redirects.js";
 import { type Adapter, send } from "./request/send.js";
 import { refuseOtherWrite } from "./request/tries.js";
+import { isWaitable } from "./request/verdict.js";
 import type { Rereader, RunWriter } from "./request/writers.js";
 import type { Try } from "./retry/try.js";
 import type { Run } from "./run.js";
@@ -263,7 +263,7 @@ export function gatewayFetch(source: Run | Lease | Fetch, options: GatewayOption
         adapter.send(request).then((response) => (worker ? checkNotRefused(request, response) : response));
       lease?.checkHeld();
       if (!addKey) {
-        if (isWrite(url, request.init)) keys.noteWrite(lease?.id);
+        if (isWrite(url, request.init)) keys.noteWrite();
         return exchange();
       }
       return withKey(keys, adapter, request, exchange);
@@ -377,7 +377,7 @@ function withKey(
 async function sendUntil(deadline: number, fetch: Fetch, request: Prepared): Promise<Response> {
   for (;;) {
     const response = await send(fetch, request);
-    if (!WAITABLE.includes(response.headers.get("Ringfence-Error") ?? "")) return response;
+    if (!isWaitable(response)) return response;
     await warnIfBlockedByCaller(response);
     if (now() >= deadline) return response;
     await response.body?.cancel();

@@ -163,7 +163,7 @@ export class Lease {
     if (this.worker) throw this.worker.refuse(unrecordedWrite());
     if (key !== undefined) {
       refuseOtherWrite(this.#run);
-      this.#run.keys.noteWrite(this.id);
+      this.#run.keys.noteWrite();
     }
     noteWrite();
     return { "Ringfence-Grant": this.grant, ...(key !== undefined && { "Idempotency-Key": quoteKey(key) }) };

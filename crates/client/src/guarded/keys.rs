@@ -7,14 +7,17 @@ use crate::{
     Error, fresh_key,
     job::route::{LOCATION_WORDS, TENANT_WORDS, is_named_after},
     reads::content_digest,
+    verdict::{Earlier, KeyState, Verdict},
 };
 use http::{HeaderValue, Method};
 use reqwest::{Request, Url};
-use ringfence_protocol::{ErrorCode, IF_VERSION_HEADER, LeaseId, Problem, idempotency::IdempotencyKey};
+use ringfence_protocol::{
+    ErrorCode, IF_VERSION_HEADER, LeaseId, Problem, api::FindingKind, idempotency::IdempotencyKey,
+};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Limits the memory of a long-lived holder that never retries.
-const MAX_OPEN: usize = 1024;
+const MAX_OPEN: usize = 10_000;
 /// A retry has the same conditions and tenant. Other headers, such as a trace ID or a token, can differ.
 const CONDITIONS: [&str; 3] = ["if-match", "if-none-match", IF_VERSION_HEADER];
 
@@ -75,6 +78,8 @@ struct OpenWrite {
     lease: LeaseId,
     /// The number of writes that began after this one had failed, and that may have taken effect.
     later_writes: u32,
+    /// Whether it has had no effect. Its key then suits both a retry and a new write.
+    is_pending: bool,
 }
 
 impl OpenWrite {
@@ -82,6 +87,8 @@ impl OpenWrite {
     fn ambiguity(&self, identity: &Identity, lease: LeaseId) -> Option<&'static str> {
         if self.identity.location != identity.location {
             Some("it had other routing headers")
+        } else if self.is_pending {
+            None
         } else if self.later_writes > 0 {
             Some("another write has followed it")
         } else {
@@ -102,13 +109,30 @@ impl OpenWrite {
     }
 }
 
+const fn copy_of(earlier: Option<&OpenWrite>) -> Earlier {
+    match earlier {
+        Some(OpenWrite { is_pending: true, .. }) => Earlier::Pending,
+        Some(_) => Earlier::Lost,
+        None => Earlier::Unseen,
+    }
+}
+
 /// The writes of one run that have no outcome and are not in flight, oldest first. Clones share them.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct WriteKeys(Arc<Mutex<Vec<OpenWrite>>>);
+#[derive(Debug, Clone)]
+pub(crate) struct WriteKeys {
+    open: Arc<Mutex<Vec<OpenWrite>>>,
+    limit: usize,
+}
+
+impl Default for WriteKeys {
+    fn default() -> Self {
+        Self { open: Arc::default(), limit: MAX_OPEN }
+    }
+}
 
 impl WriteKeys {
     fn lock(&self) -> MutexGuard<'_, Vec<OpenWrite>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Begins a write without a key of its own. `key` is the one that an earlier send of its builder has got.
@@ -126,35 +150,39 @@ impl WriteKeys {
         };
         if key.is_none()
             && retried.is_none()
-            && let Some(earlier) = open.iter().find(|it| is_equal(it))
+            && let Some(earlier) = open.iter().find(|it| is_equal(it) && !it.is_pending)
             && let Some(cause) = earlier.ambiguity(&identity, lease)
         {
             return Err(earlier.needs_key(cause));
         }
 
         let earlier = retried.map(|index| open.remove(index));
-        let is_retry = earlier.is_some();
+        let copy = copy_of(earlier.as_ref());
         let key = earlier.map(|it| it.key).or_else(|| key.cloned()).unwrap_or_else(fresh_key);
-        let write = OpenWrite { identity, key: key.clone(), lease, later_writes: 0 };
-        Ok((key, self.sending(&mut open, Some(write), is_retry)))
+        let write = OpenWrite { identity, key: key.clone(), lease, later_writes: 0, is_pending: false };
+        Ok((key, self.sending(&mut open, Some(write), copy)))
     }
 
     /// Begins a write with its caller's key, which can be that of an open write.
     pub(super) fn resume(&self, key: Option<&IdempotencyKey>) -> Sending {
         let mut open = self.lock();
         let earlier = open.iter().position(|it| Some(&it.key) == key).map(|index| open.remove(index));
-        let is_retry = earlier.is_some();
-        self.sending(&mut open, earlier, is_retry)
+        let copy = copy_of(earlier.as_ref());
+        self.sending(
+            &mut open,
+            earlier.map(|it| OpenWrite { later_writes: 0, is_pending: false, ..it }),
+            copy,
+        )
     }
 
-    fn sending(&self, open: &mut [OpenWrite], write: Option<OpenWrite>, is_retry: bool) -> Sending {
+    fn sending(&self, open: &mut [OpenWrite], write: Option<OpenWrite>, copy: Earlier) -> Sending {
         // Concurrent writes that have failed together must not keep each other from retrying.
         let mut overtaken = Vec::new();
-        for earlier in open.iter_mut().filter(|_| !is_retry) {
+        for earlier in open.iter_mut().filter(|_| copy != Earlier::Lost) {
             earlier.later_writes += 1;
             overtaken.push(earlier.key.clone());
         }
-        Sending { keys: self.clone(), write, is_retry, overtaken }
+        Sending { keys: self.clone(), write, earlier: copy, overtaken }
     }
 }
 
@@ -163,23 +191,41 @@ impl WriteKeys {
 pub(super) struct Sending {
     keys: WriteKeys,
     write: Option<OpenWrite>,
-    /// Whether an earlier request with this key may have taken effect.
-    pub(super) is_retry: bool,
+    pub(super) earlier: Earlier,
     overtaken: Vec<IdempotencyKey>,
 }
 
 impl Sending {
-    /// Takes note that the target has a result for the key.
-    pub(super) fn succeed(mut self) {
-        let Some(write) = self.write.take() else { return };
-        let is_replaced =
-            |it: &OpenWrite| self.overtaken.contains(&it.key) && write.identity.overwrites(&it.identity);
-        self.keys.lock().retain(|it| !is_replaced(it));
+    pub(super) fn settle(mut self, verdict: Verdict) {
+        if let (Some(FindingKind::Done), Some(write)) = (verdict.evidence, &self.write) {
+            let is_replaced =
+                |it: &OpenWrite| self.overtaken.contains(&it.key) && write.identity.overwrites(&it.identity);
+            self.keys.lock().retain(|it| !is_replaced(it));
+        } else if verdict.evidence == Some(FindingKind::Rejected) {
+            self.retract();
+        }
+        self.set_key(verdict.key);
     }
 
-    /// Takes note that the write has had no effect.
-    pub(super) fn reject(mut self) {
-        self.write = None;
+    /// Takes note that the request has not left, and that no earlier copy may have taken effect.
+    pub(super) fn end_unsent(mut self) {
+        self.retract();
+        self.set_key(if self.earlier == Earlier::Pending { KeyState::Pending } else { KeyState::Free });
+    }
+
+    /// Takes note that the write has had no effect, and gets no retry.
+    pub(super) fn withdraw(mut self) {
+        self.retract();
+        self.set_key(KeyState::Free);
+    }
+
+    fn set_key(&mut self, state: KeyState) {
+        let is_pending = state == KeyState::Pending;
+        self.write =
+            self.write.take().filter(|_| state != KeyState::Free).map(|it| OpenWrite { is_pending, ..it });
+    }
+
+    fn retract(&self) {
         for earlier in self.keys.lock().iter_mut().filter(|it| self.overtaken.contains(&it.key)) {
             earlier.later_writes = earlier.later_writes.saturating_sub(1);
         }
@@ -190,8 +236,82 @@ impl Drop for Sending {
     fn drop(&mut self) {
         let mut open = self.keys.lock();
         open.extend(self.write.take());
-        if open.len() > MAX_OPEN {
-            open.remove(0);
+        if open.len() > self.keys.limit {
+            let OpenWrite { identity: Identity { method, url, .. }, key, .. } = open.remove(0);
+            tracing::warn!(
+                "the run has too many writes without an outcome, so it has evicted the key of {method} {}, and an equal \
+                 request is now a new write; to retry that one, set Idempotency-Key to {}",
+                url.path(),
+                key.as_str()
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vectors::{self, items};
+    use serde_json::{Value, json};
+
+    /// Runs a case, and returns its keys in the order of their first use.
+    fn run(case: &Value) -> Vec<IdempotencyKey> {
+        let number = |value: &Value| usize::try_from(value.as_u64()?).ok();
+        let keys = WriteKeys { limit: number(&case["limit"]).unwrap_or(MAX_OPEN), ..WriteKeys::default() };
+        let mut seen = Vec::<IdempotencyKey>::new();
+        for write in items(&case["writes"]) {
+            let method = case["method"].as_str().unwrap_or("POST").parse().unwrap();
+            let mut request = Request::new(method, "http://shop.test/orders".parse().unwrap());
+            *request.body_mut() = Some(write["body"].to_string().into());
+
+            let begun = match number(&write["given"]).map(|given| &seen[given - 1]) {
+                Some(key) => Ok((key.clone(), keys.resume(Some(key)))),
+                None => keys.begin(
+                    Identity::of(&request),
+                    LeaseId::from_bits((write["lease"] == "B").into()),
+                    None,
+                ),
+            };
+            if let Some(refused) = number(&write["refused"]) {
+                let Err(Error::Refused { unanswered, .. }) = begun else {
+                    panic!("{write} was sent in {case}")
+                };
+                assert_eq!(unanswered.as_ref(), Some(&seen[refused - 1]), "{case}");
+                continue;
+            }
+
+            let (key, sending) = begun.unwrap();
+            if !seen.contains(&key) {
+                seen.push(key.clone());
+            }
+            assert_eq!(seen.get(number(&write["key"]).unwrap() - 1), Some(&key), "{write} in {case}");
+            let response = match &write["gets"] {
+                gets if gets == "lost" => continue,
+                gets if gets.is_number() => json!({"status": gets}),
+                gets => json!({"status": 409, "body": {"error": gets}}),
+            };
+            let verdict = Verdict::of(&vectors::response(&response), sending.earlier);
+            sending.settle(verdict);
+        }
+        seen
+    }
+
+    #[test]
+    fn a_sequence_has_the_keys_of_the_other_clients() {
+        let file = vectors::file("write-keys");
+        assert_eq!(file["limit"], MAX_OPEN);
+        for case in items(&file["cases"]) {
+            let log = tempfile::NamedTempFile::new().unwrap();
+            let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+            let seen = tracing::subscriber::with_default(subscriber, || run(case));
+
+            let warnings = std::fs::read_to_string(log.path()).unwrap();
+            let evicted = (1..).zip(seen).filter(|(_, key)| warnings.contains(key.as_str()));
+            assert_eq!(
+                evicted.map(|(number, _)| json!(number)).collect::<Vec<_>>(),
+                items(&case["evicted"]),
+                "{case}"
+            );
         }
     }
 }

@@ -13,7 +13,8 @@ use crate::{
     Error, LeaseView,
     hold::{GrantRenewals, wants_newer_grant},
     reads::{Location, Rejection, TaskReads, WriteReads},
-    retry::{CALL_HEADER, Invocation, Reply, check_outside},
+    retry::{CALL_HEADER, Invocation, check_outside},
+    verdict::{Earlier, KeyState, Verdict},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use http_body_util::BodyExt;
 use reqwest::{Request, Response};
 use reqwest_middleware::{Middleware, Next, Result};
 use ringfence_protocol::{
-    ErrorCode, GRANT_HEADER, LeaseId, REPLAYED_HEADER,
+    GRANT_HEADER, LeaseId,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
 use std::sync::{Arc, OnceLock};
@@ -122,30 +123,13 @@ impl Identify {
     }
 }
 
-/// Settles a write's key, unless its retry may still need it. `has_lost_try` is whether an earlier try had no outcome.
-///
-/// Returns whether the write has had no effect.
-pub(super) fn settle(sending: Sending, response: &Response, has_lost_try: bool) -> bool {
-    let error = response.extensions().get::<Rejection>().map_or("", |it| it.error.as_str());
-    let is_undecided =
-        [ErrorCode::OperationInProgress, ErrorCode::OutcomeUnknown].iter().any(|it| it.as_str() == error);
-    let is_recorded =
-        response.headers().contains_key(REPLAYED_HEADER) || error == ErrorCode::KeyRetired.as_str();
+/// The body of an error, as an extension of its response.
+#[derive(Clone)]
+struct ErrorBody(Bytes);
 
-    match response.status().as_u16() {
-        _ if is_recorded => sending.succeed(),
-        _ if is_undecided => {}
-        // A proxy can give up on a request that the service still executes, and a caller can follow a redirect.
-        307 | 308 | 408 | 499.. => {}
-        ..=399 => sending.succeed(),
-        // These can come before the target has looked up the key.
-        401 | 403 | 404 | 409 | 425 | 429 if sending.is_retry || has_lost_try => {}
-        _ => {
-            sending.reject();
-            return true;
-        }
-    }
-    false
+fn verdict_of(response: &Response, earlier: Earlier) -> Verdict {
+    let body = response.extensions().get::<ErrorBody>().map_or(&[][..], |it| &it.0[..]);
+    Verdict::of_parts(response.status(), response.headers(), body, earlier)
 }
 
 #[async_trait]
@@ -175,10 +159,11 @@ impl Middleware for Identify {
         let result = next.run(request, extensions).await;
         let Tries { in_doubt, refusal } = extensions.remove().unwrap_or_default();
         extensions.remove::<WriteReads>();
+        let earlier = if in_doubt > 0 { Earlier::Lost } else { sending.earlier };
         match &result {
-            Ok(response) => _ = settle(sending, response, in_doubt > 0),
-            Err(_) if in_doubt > 0 || sending.is_retry => drop(sending),
-            Err(_) => sending.reject(),
+            Ok(response) => sending.settle(verdict_of(response, earlier)),
+            Err(_) if earlier == Earlier::Lost => drop(sending),
+            Err(_) => sending.end_unsent(),
         }
 
         // A middleware in between may have wrapped the error, and the last try says nothing about an earlier one.
@@ -307,10 +292,9 @@ async fn send(
         Err(error) => Err(error),
     };
     let is_certain = match &result {
-        // A proxy can give up on a request that the service still executes.
-        Ok((response, demand)) => {
-            let is_busy = positions.is_in_invocation() && response.extensions().get() == Some(&Reply::Busy);
-            demand.is_some() || is_busy || !matches!(response.status().as_u16(), 408 | 499..)
+        Ok((response, _)) => {
+            let earlier = if positions.is_in_invocation() { Earlier::None } else { Earlier::Unseen };
+            verdict_of(response, earlier).key != KeyState::Open
         }
         Err(reqwest_middleware::Error::Reqwest(error)) => is_unsent(error),
         Err(reqwest_middleware::Error::Middleware(_)) => false,
@@ -326,7 +310,7 @@ async fn inspect(
 ) -> reqwest::Result<(Response, Option<Demand>)> {
     let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let is_json = content_type.is_some_and(|it| it.contains("json"));
-    let is_problem = is_json && matches!(response.status().as_u16(), 409 | 410 | 412 | 428 | 503);
+    let is_problem = is_json && matches!(response.status().as_u16(), 409 | 410 | 412 | 422 | 428 | 503);
     // The body of a success can time out too, and the caller's retry then needs the key.
     if !(is_problem || response.headers().contains_key("ringfence-outcome")) {
         positions.receive(response.status(), response.headers(), &[]);
@@ -342,9 +326,9 @@ async fn inspect(
     };
     if is_problem {
         positions.explain(&mut response);
-        let (rejection, reply) = (Rejection::parse(response.body()), Reply::of(&response));
+        let (rejection, body) = (Rejection::parse(response.body()), ErrorBody(response.body().clone()));
         response.extensions_mut().insert(rejection);
-        response.extensions_mut().insert(reply);
+        response.extensions_mut().insert(body);
     }
     Ok((response_of(response, url), demand))
 }

@@ -1,21 +1,17 @@
 //! `retry_on_conflict` under a lease.
-use super::{
-    Http, describe,
-    keys::Sending,
-    middleware::{Tries, settle},
-    response_of, whole,
-};
+use super::{Http, describe, keys::Sending, middleware::Tries, response_of, whole};
 use crate::{
     Error, LeaseView,
-    job::{FirstWrite, JobError, is_already_written},
+    job::{FirstWrite, JobError},
     reads::{Drafts, WriteReads, is_read_response},
-    retry::{Conflict, Invocation, MAX_RESENDS, Reply, Retries, wait_to_resend},
+    retry::{Conflict, Invocation, MAX_RESENDS, Retries, wait_to_resend},
+    verdict::{Earlier, KeyState, Verdict, is_success},
 };
 use bytes::Bytes;
 use http::Extensions;
 use reqwest::{Request, Response};
 use reqwest_middleware::{Next, Result};
-use ringfence_protocol::idempotency::IdempotencyKey;
+use ringfence_protocol::{api::FindingKind, idempotency::IdempotencyKey};
 
 impl LeaseView {
     /// Calls a function that reads, decides and makes one write, and calls it again after a conflict.
@@ -103,26 +99,31 @@ impl InvocationWrite<'_> {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> Result<Response> {
-        let (mut was_lost, mut sends) = (self.sending.is_retry, 0);
+        let (mut was_lost, mut sends) = (self.sending.earlier == Earlier::Lost, 0);
         loop {
             let copy = request.try_clone().expect("the body is in memory");
             let result = next.clone().run(copy, extensions).await;
             let Tries { in_doubt, refusal } = extensions.remove().unwrap_or_default();
-            was_lost |= in_doubt > 0;
             sends += 1;
 
             let last = match result {
                 Ok(response) => match whole(response).await {
-                    Ok(response) if !Reply::of(&response).needs_resend(was_lost) => {
-                        let positions = extensions.remove::<WriteReads>();
-                        return self.finish(response, &request, positions.as_ref(), was_lost);
+                    Ok(response) => {
+                        // The count can include this copy, besides those that a middleware has sent.
+                        let is_counted = Verdict::of(&response, Earlier::None).key == KeyState::Open;
+                        was_lost |= in_doubt > u32::from(is_counted);
+                        let verdict = Verdict::of(&response, Earlier::followed(was_lost));
+                        if !verdict.needs_resend {
+                            let positions = extensions.remove::<WriteReads>();
+                            return self.finish(response, &request, positions.as_ref(), verdict);
+                        }
+                        format!("the status {}", response.status())
                     }
-                    Ok(response) => format!("the status {}", response.status()),
                     Err(error) => describe(&error),
                 },
-                Err(error) if was_lost => describe(&error),
+                Err(error) if was_lost || in_doubt > 0 => describe(&error),
                 Err(error) => {
-                    self.sending.reject();
+                    self.sending.end_unsent();
                     self.invocation.release(None);
                     return Err(refusal.map_or(error, reqwest_middleware::Error::middleware));
                 }
@@ -142,11 +143,11 @@ impl InvocationWrite<'_> {
         response: http::Response<Bytes>,
         request: &Request,
         positions: Option<&WriteReads>,
-        was_lost: bool,
+        verdict: Verdict,
     ) -> Result<Response> {
         let Self { invocation, key, sending, previous, .. } = self;
-        if is_already_written(&response) {
-            sending.succeed();
+        if verdict.evidence == Some(FindingKind::Done) && !is_success(response.status(), response.headers()) {
+            sending.settle(verdict);
             if let Some(positions) = positions {
                 positions.adopt(response.headers());
                 positions.note_changes(response.headers(), false);
@@ -159,16 +160,22 @@ impl InvocationWrite<'_> {
         let conflict = Conflict::of(&response, positions.and_then(WriteReads::is_final));
         let response = response_of(response, request.url().clone());
         if is_read_response(response.headers()) {
-            sending.reject();
+            sending.withdraw();
             invocation.release(previous);
-        } else if conflict.is_some() {
-            if was_lost {
-                invocation.keep_key(key);
-            }
-            sending.reject();
+            return Ok(response);
+        }
+
+        if verdict.is_stored || verdict.binds_key {
+            invocation.keep_key(key.filter(|_| verdict.binds_key));
+        }
+        // The next call of the function decides again, so an equal write is not a retry.
+        if conflict.is_some() {
+            sending.withdraw();
+        } else {
+            sending.settle(verdict);
+        }
+        if matches!(verdict.evidence, Some(FindingKind::Rejected | FindingKind::Spent)) {
             invocation.release(conflict);
-        } else if settle(sending, &response, was_lost) && !was_lost {
-            invocation.release(None);
         }
         Ok(response)
     }

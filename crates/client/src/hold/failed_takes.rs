@@ -106,8 +106,9 @@ impl Client {
         } else {
             format!("{latest} continues its job")
         };
-        let detail =
-            format!("this client's take of {id} has failed, and {fate}; revoke the run to cancel the job");
+        let detail = format!(
+            "the job was not canceled, because this client's take of {id} has failed, and {fate}; to cancel it, call `cancel_job_with(id, false)`"
+        );
         let problem = Box::new(Problem::new(ErrorCode::InvalidTransition, detail.as_str()));
         Err(Error::Refused { problem, unanswered: None })
     }

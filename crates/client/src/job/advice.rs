@@ -57,16 +57,34 @@ impl StrictJob {
     }
 
     /// Explains the cluster's decision after a stale rejection.
-    pub(super) fn warn_of_stale_steps(&self, update: &HistoryUpdate) {
+    pub(super) fn stale_advice(&self, update: &HistoryUpdate) -> Option<String> {
         if let Some(step) = update.blocked_by.first() {
             let command = self.resolve_command(step.as_str(), "--again");
-            warn!(
+            return Some(format!(
                 "the result of the step `{step}` may be stale; run it with `rerunnable_step`, or run {command}"
-            );
-        } else if !update.reset.is_empty() {
-            let steps: Vec<_> = update.reset.iter().map(Reason::as_str).collect();
-            warn!("a write was stale; retry the job, which runs these steps again: {steps:?}");
+            ));
         }
+        let steps: Vec<_> = update.reset.iter().map(Reason::as_str).collect();
+        (!steps.is_empty())
+            .then(|| format!("a write was stale; retry the job, which runs these steps again: {steps:?}"))
+    }
+
+    /// Describes a step's write that may have taken effect, with what helps most first.
+    pub(super) fn unknown_advice(&self, entry: &HistoryEntry) -> String {
+        let resolve =
+            entry.operation.map(|id| format!("check the target and run `ringfence op resolve {id}`"));
+        let advice = match resolve {
+            Some(resolve) if entry.outcome == HistoryOutcome::Unknown && !entry.is_in_flight => {
+                format!("{resolve}. Until then, another call helps only if the target recognizes retries")
+            }
+            Some(resolve) => format!("call the step again, or {resolve}"),
+            None => "call the step again, or let the job fail and retry".to_owned(),
+        };
+        let step = label_of(entry);
+        let command = self.resolve_command(&step, "--done|--again");
+        format!(
+            "the write of the step `{step}` may have taken effect; {advice}. If the job stays stuck, a person can run {command}"
+        )
     }
 
     /// Warns of the writes that a job of steps has not accounted for when it finishes.

@@ -10,6 +10,7 @@ use ringfence_protocol::{
     APPROVAL_HEADER, ApprovalId, ErrorCode, IF_VERSION_HEADER, OperationState, Problem,
     api::{ApprovalState, CancelReason, CreateOperation, Operation},
     idempotency::IdempotencyKey,
+    problem::Category,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -41,7 +42,7 @@ pub(super) fn claim_for(request: &Request<Bytes>, response: &Response<Bytes>) ->
         [IF_VERSION_HEADER, "if-match"].iter().find_map(|name| request.headers().get(*name)?.to_str().ok());
     let version = condition
         .map(|tag| tag.trim_start_matches("W/").trim_matches('"'))
-        .filter(|it| !it.contains([',', '*']));
+        .filter(|it| !it.is_empty() && !it.contains([',', '*', '"', ' ', '\t']));
     let mut claim = json!({
         "resource": problem["resource"],
         "action": problem["action"],
@@ -64,7 +65,10 @@ fn decision_of(error: Error) -> Result<Decision, JobError> {
         Some(Problem { error: ErrorCode::FingerprintConflict | ErrorCode::KeyRetired, .. }) => {
             Ok(Decision::Spent)
         }
-        Some(Problem { error: ErrorCode::Forbidden, detail, .. }) => {
+        Some(Problem { category: Category::Stale, .. }) => Ok(Decision::Outdated),
+        Some(Problem { error: ErrorCode::Forbidden, field: Some(field), detail, .. })
+            if field == "policy" =>
+        {
             Err(JobError::ApprovalDenied(detail.clone()))
         }
         Some(_) | None => Err(error.into()),
@@ -157,5 +161,53 @@ impl StrictJob {
             }
         }
         Err(JobError::ApprovalPending(self.pending.issue(approval)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vectors::{self, items};
+
+    fn cases_with(member: &str) -> Vec<Value> {
+        items(&vectors::file("claims")["cases"])
+            .iter()
+            .filter(|case| case.get(member).is_some())
+            .cloned()
+            .collect()
+    }
+
+    #[test]
+    fn a_claim_binds_the_same_version_as_in_the_other_clients() {
+        let body =
+            json!({"error": "approval_required", "resource": "order/1", "action": "ship", "command": {}});
+        let response = vectors::response(&json!({"status": 409, "body": body}));
+        for case in cases_with("headers") {
+            let mut request = Request::new(Bytes::new());
+            let with_headers = vectors::response(&json!({"status": 200, "headers": case["headers"]}));
+            *request.headers_mut() = with_headers.into_parts().0.headers;
+            assert_eq!(
+                json!(claim_for(&request, &response).unwrap().expected_version),
+                case["expected_version"],
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_rules_rejection_of_a_claim_is_a_denial() {
+        for case in cases_with("problem") {
+            let mut problem = Problem::new(case["problem"]["error"].as_str().unwrap().parse().unwrap(), "");
+            problem.field = case["problem"]["field"].as_str().map(str::to_owned);
+            let decision = match decision_of(Error::Refused { problem: Box::new(problem), unanswered: None })
+            {
+                Ok(Decision::Approved(_)) => "approved",
+                Ok(Decision::Outdated) => "outdated",
+                Ok(Decision::Spent) => "spent",
+                Err(JobError::ApprovalDenied(_)) => "denied",
+                Err(_) => "error",
+            };
+            assert_eq!(case["decision"], decision, "{case}");
+        }
     }
 }

@@ -32,7 +32,8 @@ pub enum JobError {
          its `created` resources or its `response`, which a route without a guard does not store"
     )]
     AlreadyWritten(Box<FirstWrite>),
-    /// The function of this step returned although its write was not confirmed. The step can run again.
+    /// The function of this step returned although its write had no effect, and the worker has no response to it. The step
+    /// can run again.
     #[error(
         "the step `{0}` returned, but its write was not confirmed; return the write's error from the step"
     )]
@@ -49,6 +50,15 @@ pub enum JobError {
 }
 
 impl JobError {
+    /// Returns the error for a rejection, with a next step that only the job knows.
+    pub(super) fn with_advice(mut response: Box<Response<Bytes>>, advice: Option<String>) -> Self {
+        if advice.is_some() {
+            let kind = diagnose(&response).0;
+            response.extensions_mut().insert(Diagnosis { kind, advice });
+        }
+        Self::Status(response)
+    }
+
     /// Returns the kind of this error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
@@ -92,11 +102,11 @@ impl JobError {
 }
 
 /// Replaces the usual meaning of a response, as its extension, if the client knows more.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Diagnosis {
     pub(crate) kind: ErrorKind,
     /// The next step, unless the response's detail has it.
-    pub(crate) advice: Option<&'static str>,
+    pub(crate) advice: Option<String>,
 }
 
 /// The members that mark a body as an error of ringfence. A service's own error can have a member `error` too.
@@ -110,7 +120,7 @@ struct Coded {
 }
 
 /// Returns the code of a guard's or the gateway's error. A preset's error format has it only in a header.
-pub(crate) fn code_of(response: &Response<Bytes>) -> Option<String> {
+fn code_of(response: &Response<Bytes>) -> Option<String> {
     let in_body = || Some(serde_json::from_slice::<Coded>(response.body()).ok()?.error);
     header(response, "ringfence-error").map(str::to_owned).or_else(in_body)
 }
@@ -142,7 +152,7 @@ fn diagnose(response: &Response<Bytes>) -> (ErrorKind, &'static str) {
         (_, Some(StaleFence | LeaseEnded | RunEnded), _) => {
             (ErrorKind::LeaseLost, "Stop this attempt, because it no longer holds the job")
         }
-        (_, Some(Busy | GrantExpired | WriteSetConflict), _) | (.., 425 | 429) => {
+        (_, Some(Busy | GrantExpired | WriteSetConflict), _) | (.., 425 | 429 | 503) => {
             (ErrorKind::Unavailable, "Wait, and then send the same request again")
         }
         (_, Some(OutOfScope | ActionNotPermitted), _) => (
@@ -170,7 +180,7 @@ fn describe(response: &Response<Bytes>) -> String {
     let mut sentences = vec![summary];
     let Rejection { resources, same_body, .. } = Rejection::parse(response.body());
     if let Some(Diagnosis { advice, .. }) = response.extensions().get() {
-        sentences.extend(advice.map(str::to_owned));
+        sentences.extend(advice.clone());
     } else if !same_body {
         sentences.push(diagnose(response).1.to_owned());
         sentences.extend((!resources.is_empty()).then(|| format!("Read: {}", resources.join(", "))));

@@ -1,16 +1,20 @@
 //! Resuming: the history as data and as text, for an agent that plans afresh.
 use super::{JobError, JobWrite, StrictJob, invalid};
 use crate::{Client, Error};
+use bytes::Bytes;
+use http::Response;
 use ringfence_protocol::{
-    RunId,
+    ErrorCode, RunId,
     api::{AssignedJob, HistoryEntry, HistoryEvent, HistoryOutcome, ResumeJob, StepResolution},
 };
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// Time that a gateway gets to report a write that was in flight during the takeover.
 const REPORT_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_RESPONSES: usize = 200;
+const MAX_EXCERPT_CHARS: usize = 200;
 
 /// An attempt that has the job's history, and whose writes are all new.
 #[derive(Debug)]
@@ -27,6 +31,7 @@ impl StrictJob {
     /// Fails if this attempt has called a step, or if a guarded service that has writes of the job is unreachable.
     pub async fn resume(&self) -> Result<Resumed<'_>, JobError> {
         self.record(HistoryEvent::Resume(ResumeJob::default())).await?;
+        self.is_resumed.store(true, Ordering::Relaxed);
         Ok(Resumed { worker: self, job: self.settle().await? })
     }
 }
@@ -38,6 +43,29 @@ impl<'a> Resumed<'a> {
     /// Fails if the name is not one line of at most 256 bytes.
     pub fn write(&self, name: &str) -> Result<JobWrite<'a>, JobError> {
         Ok(JobWrite::resumed(self.worker, name.parse().map_err(invalid)?, &self.job.history))
+    }
+
+    /// Returns the responses that the targets still have for the last 200 writes that are done, by their numbers.
+    ///
+    /// # Errors
+    /// Fails if a guarded service or the cluster is unreachable.
+    pub async fn responses(&self) -> Result<BTreeMap<u64, Response<Bytes>>, JobError> {
+        let done =
+            self.job.history.iter().filter(|it| it.outcome == HistoryOutcome::Done && it.target.is_some());
+        let mut responses = BTreeMap::new();
+        for entry in done.rev().take(MAX_RESPONSES) {
+            match self.worker.first_write(entry).await {
+                Ok(first) => responses.extend(first.response.map(|response| (entry.number, response))),
+                // The operation has been evicted, or belongs to another worker's token.
+                Err(JobError::Cluster(error))
+                    if matches!(
+                        error.code(),
+                        Some(ErrorCode::NotFound | ErrorCode::KeyRetired | ErrorCode::Forbidden)
+                    ) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(responses)
     }
 }
 
@@ -59,7 +87,25 @@ impl Client {
 /// Lists a job's writes with their outcomes, one on each line.
 #[must_use]
 pub fn describe(job: &AssignedJob) -> String {
-    let mut lines: Vec<_> = job.history.iter().filter_map(describe_entry).collect();
+    describe_with_responses(job, &BTreeMap::new())
+}
+
+/// Like [`describe`], with the start of each response from [`Resumed::responses`].
+#[must_use]
+pub fn describe_with_responses(job: &AssignedJob, responses: &BTreeMap<u64, Response<Bytes>>) -> String {
+    let line = |entry: &HistoryEntry| {
+        let line = describe_entry(entry)?;
+        let Some(body) = responses.get(&entry.number).map(Response::body).filter(|body| !body.is_empty())
+        else {
+            return Some(line);
+        };
+        let excerpt: String = String::from_utf8_lossy(body).chars().take(MAX_EXCERPT_CHARS).collect();
+        // A response must not pass for a further line.
+        let quoted =
+            serde_json::json!(excerpt).to_string().replace(['\u{85}', '\u{2028}', '\u{2029}'], "\\n");
+        Some(format!("{line}; response: {quoted}"))
+    };
+    let mut lines: Vec<_> = job.history.iter().filter_map(line).collect();
     let heading =
         if lines.is_empty() { "This job has no recorded writes." } else { "Writes of this job so far:" };
     lines.insert(0, heading.to_owned());

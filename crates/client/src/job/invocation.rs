@@ -3,7 +3,8 @@ use super::{JobError, JobWrite, invalid};
 use crate::{
     SendError,
     reads::{TaskReads, WriteReads},
-    retry::{CALL_HEADER, Conflict, Invocation, MAX_RESENDS, Reply, wait_to_resend},
+    retry::{CALL_HEADER, Conflict, Invocation, MAX_RESENDS, wait_to_resend},
+    verdict::{Earlier, Verdict},
 };
 use bytes::Bytes;
 use http::{Request, Response};
@@ -28,7 +29,9 @@ impl JobWrite<'_> {
             && let Some(conflict) = Conflict::of(response, is_final)
         {
             invocation.release(Some(conflict));
-        } else if !(self.has_written || self.is_in_doubt) {
+        } else if !self.has_written
+            && (!self.is_in_doubt || self.last_evidence == Some(FindingKind::Rejected))
+        {
             invocation.release(None);
         }
         result
@@ -45,7 +48,9 @@ impl JobWrite<'_> {
             Err(JobError::Send(error)) if *resends > 0 || matches!(error, SendError::NoAnswer(_)) => {
                 error.to_string()
             }
-            Err(JobError::Status(response)) if Reply::of(response).needs_resend(*resends > 0) => {
+            Err(JobError::Status(response))
+                if Verdict::of(response, Earlier::followed(*resends > 0)).needs_resend =>
+            {
                 format!("the status {}", response.status())
             }
             Ok(_) | Err(_) => return Ok(false),

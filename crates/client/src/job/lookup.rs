@@ -11,9 +11,9 @@ use super::{
 use crate::SendError;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http::Request;
+use http::{Request, Response};
 use ringfence_protocol::{
-    GRANT_HEADER, Name, OperationState,
+    ErrorCode, GRANT_HEADER, Name, OperationState,
     api::{
         AssignedJob, FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, LookupResult,
         WriteFinding,
@@ -37,6 +37,26 @@ enum Group<'a> {
 pub(super) struct Found {
     pub(super) result: LookupResult,
     pub(super) guard: Option<Name>,
+}
+
+/// Returns `None` if the service does not answer lookups. Any other failure could hide a lost write.
+fn read_lookup(url: &str, response: &Response<Bytes>) -> Result<Option<Found>, SendError> {
+    if header(response, "ringfence-outcome") == Some(Lookup::OUTCOME) {
+        let result = serde_json::from_slice(response.body()).map_err(|error| {
+            SendError::NoAnswer(format!("the lookup at {url} got an invalid response: {error}"))
+        })?;
+        let guard = header(response, Lookup::GUARD_HEADER).and_then(|id| id.parse().ok());
+        return Ok(Some(Found { result, guard }));
+    }
+
+    let status = response.status();
+    let problem: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let is_retryable = problem["error"] == ErrorCode::GrantExpired.as_str() || problem["retryable"] == true;
+    if (status.is_client_error() && is_retryable) || matches!(status.as_u16(), 408 | 429 | 499 | 500 | 502..)
+    {
+        return Err(SendError::NoAnswer(format!("the lookup at {url} got the status {status}")));
+    }
+    Ok(None)
 }
 
 fn finding_kind(entry: &HistoryEntry, found: &LookupResult) -> Option<FindingKind> {
@@ -184,21 +204,7 @@ impl StrictJob {
             .header("cache-control", "no-cache, no-store");
 
         let response = (self.http)(request.body(Bytes::new()).map_err(invalid)?).await?;
-        let has_expired = response.status().is_client_error()
-            && serde_json::from_slice::<serde_json::Value>(response.body())
-                .is_ok_and(|it| it["error"] == "grant_expired");
-        if has_expired || matches!(response.status().as_u16(), 408 | 429 | 500 | 502..) {
-            return Err(SendError::NoAnswer(format!(
-                "the lookup at {url} got the status {}",
-                response.status()
-            ))
-            .into());
-        }
-        if header(&response, "ringfence-outcome") != Some(Lookup::OUTCOME) {
-            return Ok(None);
-        }
-        let guard = header(&response, Lookup::GUARD_HEADER).and_then(|id| id.parse().ok());
-        Ok(serde_json::from_slice(response.body()).ok().map(|result| Found { result, guard }))
+        Ok(read_lookup(url, &response)?)
     }
 
     /// Returns what the guard or the operation of a write that is done still has of its response.
@@ -223,5 +229,25 @@ impl StrictJob {
         });
         let body = stored["text"].as_str().map(Into::into).or_else(|| decode(stored["base64"].as_str()?));
         Ok(FirstWrite::stored(result.status, Some(headers.collect()), body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vectors::{self, items};
+
+    #[test]
+    fn a_lookup_ends_as_in_the_other_clients() {
+        // A failure of the transport has no response to read, and is always an error.
+        for case in items(&vectors::file("lookups")["cases"]).iter().filter(|case| case["failure"].is_null())
+        {
+            let result = match read_lookup("http://shop.test", &vectors::response(case)) {
+                Ok(Some(_)) => "found",
+                Ok(None) => "unsupported",
+                Err(_) => "failed",
+            };
+            assert_eq!(case["result"], result, "{case}");
+        }
     }
 }

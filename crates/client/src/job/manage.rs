@@ -49,6 +49,29 @@ impl Client {
     /// Returns `invalid_transition` if this client's take of `id` has failed, and that ID has expired or its job has
     /// continued under another. So a queue's late message cancels nothing. See also [`Client::send`].
     pub async fn cancel_job(&self, id: RunId) -> Result<ApiResponse<AssignedJob>, Error> {
+        self.cancel_by_id(id, None).await
+    }
+
+    /// Like [`Self::cancel_job`], whether or not this client's take of `id` has failed.
+    ///
+    /// With `only_this_id`, the job is returned unchanged if that ID has expired or the job has continued under another.
+    /// Without it, the job is always canceled.
+    ///
+    /// # Errors
+    /// See [`Client::send`].
+    pub async fn cancel_job_with(
+        &self,
+        id: RunId,
+        only_this_id: bool,
+    ) -> Result<ApiResponse<AssignedJob>, Error> {
+        self.cancel_by_id(id, Some(only_this_id)).await
+    }
+
+    async fn cancel_by_id(
+        &self,
+        id: RunId,
+        only_this_id: Option<bool>,
+    ) -> Result<ApiResponse<AssignedJob>, Error> {
         let (reason, mut rounds) = (Reason::shortened("canceled"), 0);
         loop {
             // Reading it first also keeps the ID of an ordinary run from ending that run.
@@ -60,10 +83,15 @@ impl Client {
             if matches!(state, JobState::Finished | JobState::Canceled) {
                 return Ok(job);
             }
-            self.check_not_outdated(id, latest, state == JobState::Expired)?;
+            let has_expired = state == JobState::Expired;
+            match only_this_id {
+                None => self.check_not_outdated(id, latest, has_expired)?,
+                Some(true) if latest != id || has_expired => return Ok(job),
+                Some(_) => {}
+            }
 
             // Only a revocation cancels a job that has expired.
-            let ended = if state == JobState::Expired {
+            let ended = if has_expired {
                 self.api().revoke_run(latest, reason.clone(), None).await
             } else {
                 self.api().end_run(latest, reason.clone(), None).await

@@ -15,6 +15,7 @@
 //!     Ok(job.finish().await?)
 //! }
 //! ```
+mod adoption;
 mod advice;
 mod approval;
 mod builder;
@@ -39,29 +40,27 @@ mod worker;
 mod write;
 
 pub use builder::JobBuilder;
+pub(crate) use error::Diagnosis;
 pub use error::JobError;
-pub(crate) use error::{Diagnosis, code_of};
 pub use first_write::FirstWrite;
-pub use history::{Resumed, describe};
+pub use history::{Resumed, describe, describe_with_responses};
 pub use pending::PendingApproval;
 pub use ringfence_protocol::api::{JobFilter, JobState, StuckBecause};
 #[cfg(feature = "reqwest")]
 pub use worker::{Job, WorkerBuilder};
 pub use write::JobWrite;
-#[cfg(feature = "reqwest")]
-pub(crate) use write::is_already_written;
 
 use crate::{
     Call, Client, Error, Exchange, KeepAlive, LeaseView, SendError, TakenJob, reads::TaskReads,
     retry::check_outside,
 };
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
-    ApprovalId, ErrorCode, Fingerprint, Reason, RunId,
+    ApprovalId, ErrorCode, Fingerprint, Problem, Reason, RunId,
     api::{
-        AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryEvent, HistoryOutcome, HistoryUpdate, Json,
-        ResolveStep, TakeAssignment, UpdateHistory,
+        AssignedJob, BeginStep, EndStep, FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome,
+        HistoryUpdate, Json, ResolveStep, TakeAssignment, UpdateHistory,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -71,12 +70,17 @@ use std::{
     fmt,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 const MAX_RESULT_BYTES: usize = 32 << 10;
+
+tokio::task_local! {
+    /// The run whose step's function is being polled.
+    static STEPPING: RunId;
+}
 
 fn invalid(error: impl fmt::Display) -> JobError {
     Error::Invalid(error.to_string()).into()
@@ -103,6 +107,11 @@ pub struct StrictJob {
     pending: pending::PendingApprovals,
     /// The number of reads that the job's own HTTP clients have made.
     reads_sent: Arc<AtomicU64>,
+    /// The `Authorization` with which the job was taken.
+    taker: Option<HeaderValue>,
+    is_resumed: AtomicBool,
+    /// Whether another client can make a step's write, which only the cluster then sees.
+    is_adopting: AtomicBool,
 }
 
 impl Client {
@@ -195,6 +204,9 @@ impl Client {
             refusals: refused::Refusals::default(),
             pending: pending::PendingApprovals::default(),
             reads_sent: Arc::default(),
+            taker: self.token.as_ref().map(crate::token::Token::header),
+            is_resumed: AtomicBool::new(false),
+            is_adopting: AtomicBool::new(false),
         };
         if job.taken.attempt() > 1 {
             Box::pin(job.check_moves()).await?;
@@ -247,7 +259,8 @@ impl StrictJob {
     ///
     /// # Errors
     /// Returns the function's error, after which the step can run again under the same key. Fails without running it
-    /// if this attempt has already finished a step of this name, or if the step has run with other arguments. Fails
+    /// inside another step, if this attempt has already finished a step of this name, or if the step has run with other
+    /// arguments. If the function ignores the error of its write, the step returns that error. The step also fails
     /// after running it if it has neither written nor read through the job, because its own request could have failed
     /// unseen. Its outcome is then unknown, so it runs again only after a person has resolved it, or with
     /// [`Self::rerunnable_step`], which is for a function without an effect.
@@ -307,6 +320,13 @@ impl StrictJob {
         .map_err(JobError::from)?;
         let begin = call.begin.clone();
         let (step, is_rerunnable) = (begin.step.clone(), begin.rerunnable);
+        let run = LeaseView::run(&self.taken);
+        if STEPPING.try_with(|outer| *outer == run).unwrap_or(false) {
+            return Err(invalid(format!(
+                "the step `{step}` was called inside another step; call them in turn"
+            ))
+            .into());
+        }
         // The function can have an effect that no guard sees.
         if self.taken.is_frozen() {
             Box::pin(self.taken.wait_while_frozen()).await.map_err(JobError::from)?;
@@ -333,11 +353,12 @@ impl StrictJob {
         let mut write = JobWrite::of_step(self, step.clone(), entry, task.clone());
         let reads_before = self.reads_sent.load(Ordering::Relaxed);
         let returned = match Box::pin(self.replay_refusal(&step)).await {
-            Ok(()) => function(&mut write).await,
+            Ok(()) => STEPPING.scope(run, function(&mut write)).await,
             Err(refusal) => Err(refusal.into()),
         };
         let has_read = self.reads_sent.load(Ordering::Relaxed) > reads_before;
-        let is_empty = returned.is_ok() && !(is_rerunnable || has_read || write.is_used());
+        let is_exempt = is_rerunnable || self.is_adopting.load(Ordering::Relaxed);
+        let is_empty = returned.is_ok() && !(is_exempt || has_read || write.is_used());
         if is_empty {
             write.spend_key();
         }
@@ -364,7 +385,9 @@ impl StrictJob {
         if let (Ok(entry), true) = (&ended, is_draft) {
             self.reads.note_result(entry, is_rerunnable, positions.as_deref());
         }
-        if matches!(ended, Err(JobError::Cluster(_) | JobError::Send(_))) {
+        // A step whose end was recorded without a result no longer counts as called.
+        let may_be_open = ended.is_err() && self.called().contains(&step);
+        if may_be_open && matches!(ended, Err(JobError::Cluster(_) | JobError::Send(_))) {
             self.interrupt(&step).await;
         }
         if is_empty {
@@ -393,7 +416,8 @@ impl StrictJob {
 
         // A renewal replaces the grant, but all grants have the same header.
         let grant = self.taken.authority()?.grant;
-        let secrets = [grant.split('.').next(), self.taken.run().token.as_deref()];
+        let taker = self.taker.as_ref().and_then(|header| header.to_str().ok()?.strip_prefix("Bearer "));
+        let secrets = [grant.split('.').next(), self.taken.run().token.as_deref(), taker];
         if secrets.into_iter().flatten().any(|secret| text.contains(secret)) {
             return Err(invalid(
                 "the step's result contains a credential, which the cluster would store; leave it out",
@@ -448,19 +472,47 @@ impl StrictJob {
             result = result.filter(|_| is_done);
         }
 
-        let stale = write.stale.filter(|_| result.is_none());
+        let stale = write.stale.take().filter(|_| result.is_none());
         let read_positions = read_positions.filter(|_| result.is_some());
-        let end = EndStep { stale, read_positions, ..EndStep::new(step.clone(), result, write.finding) };
+        let end =
+            EndStep { stale, read_positions, ..EndStep::new(step.clone(), result, write.finding.take()) };
         let update = self.record(HistoryEvent::End(end)).await?;
-        self.warn_of_stale_steps(&update);
+        let advice = self.stale_advice(&update).inspect(|advice| tracing::warn!("{advice}"));
 
-        let finished = update.entry.inspect(|entry| self.reads.note_end(entry)).filter(|it| it.is_finished);
-        tracing::debug!(%step, is_finished = finished.is_some(), "the step has ended");
-        if let Some(entry) = finished {
+        let entry = update.entry.ok_or_else(|| invalid("the cluster returned no entry for the step"))?;
+        self.reads.note_end(&entry);
+        tracing::debug!(%step, entry.is_finished, "the step has ended");
+        if entry.is_finished {
             return Ok(entry);
         }
         self.called().remove(&step);
-        Err(write.approval_error.unwrap_or_else(|| JobError::Unconfirmed(step.to_string())))
+        Err(self.unconfirmed(&step, &entry, write, advice))
+    }
+
+    /// Returns the error for a function that has returned although its write is not done.
+    fn unconfirmed(
+        &self,
+        step: &Reason,
+        entry: &HistoryEntry,
+        write: JobWrite<'_>,
+        advice: Option<String>,
+    ) -> JobError {
+        if let Some(error) = write.approval_error {
+            return error;
+        }
+
+        // Only the cluster sees the rejection of another client's request.
+        let is_rejected = matches!(write.last_evidence, Some(FindingKind::Rejected | FindingKind::Spent))
+            || (entry.is_rejected && !write.is_in_doubt);
+        if !is_rejected || matches!(entry.outcome, HistoryOutcome::Unknown | HistoryOutcome::Failed) {
+            return write
+                .refusal
+                .map_or_else(|| write::outcome_unknown(&self.unknown_advice(entry)), JobError::from);
+        }
+        write.rejection.map_or_else(
+            || JobError::Unconfirmed(step.to_string()),
+            |response| JobError::with_advice(response, advice),
+        )
     }
 
     /// Checks that the guarded services still have the job's writes, and finishes it.
@@ -469,11 +521,11 @@ impl StrictJob {
     /// Returns `outcome_unknown` if a step's write is still unknown, and `invalid_transition` with the field `redo` if a
     /// restore has lost a write. See also [`TakenJob::finish`].
     pub async fn finish(self) -> Result<(), JobError> {
-        let job = self.settle().await?;
+        let job = self.settle().await.map_err(advise_to_stop)?;
         if !job.attempts.last().is_some_and(|attempt| attempt.is_resumed) {
             self.warn_of_leftovers(&job);
         }
-        Ok(self.taken.finish().await?)
+        self.taken.finish().await.map_err(|error| advise_to_stop(error.into()))
     }
 
     /// Frees the job's write set, and keeps its history. The job continues when it is assigned again.
@@ -538,6 +590,23 @@ impl StrictJob {
     }
 }
 
+/// Adds the next step to an error that shows that another worker has the job, or that it has ended.
+fn advise_to_stop(mut error: JobError) -> JobError {
+    if let JobError::Cluster(Error::Refused { problem, .. }) = &mut error
+        && matches!(problem.error, ErrorCode::RunEnded | ErrorCode::CredentialRevoked)
+    {
+        problem.detail += "; stop this attempt, because it no longer holds the job";
+    }
+    error
+}
+
+fn step_name(name: &str) -> Result<Reason, Error> {
+    name.parse().map_err(|error| {
+        let problem = Problem::invalid_field("step", format!("the step's name {name:?} is invalid: {error}"));
+        Error::Refused { problem: Box::new(problem), unanswered: None }
+    })
+}
+
 fn empty_step(step: &Reason, command: &str) -> JobError {
     invalid(format!(
         "the outcome of the step `{step}` is unknown, because it has neither read nor written through the SDK; if it has \
@@ -567,11 +636,8 @@ struct StepCall {
 
 fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Result<StepCall, JobError> {
     let arguments = Json::from(&serde_json::to_value(arguments).map_err(invalid)?);
-    let begin = BeginStep::new(
-        name.parse().map_err(invalid)?,
-        digest_of(arguments.as_str())?,
-        undoes.map(str::parse).transpose().map_err(invalid)?,
-    );
+    let begin =
+        BeginStep::new(step_name(name)?, digest_of(arguments.as_str())?, undoes.map(step_name).transpose()?);
     Ok(StepCall { begin, arguments })
 }
 

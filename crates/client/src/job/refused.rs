@@ -90,15 +90,16 @@ impl StrictJob {
     /// Fails with the recorded refusal of a step, if it has one.
     pub(super) async fn replay_refusal(&self, step: &Reason) -> Result<(), JobError> {
         let Some((entry, fallback)) = self.refusals.find(step) else { return Ok(()) };
-        tracing::warn!(
+        let advice = format!(
             "the step `{step}` was rejected in attempt {}, and the step `{fallback}` has written since, so it does not \
              run again; handle its error, or run {}",
             entry.attempt,
             self.resolve_command(step.as_str(), "--again")
         );
+        tracing::warn!("{advice}");
 
         let stored = if entry.operation.is_some() { self.first_write(entry).await?.response } else { None };
         let bare = || Response::builder().status(entry.status.unwrap_or_default()).body(Bytes::new());
-        Err(JobError::Status(Box::new(stored.map_or_else(bare, Ok).map_err(invalid)?)))
+        Err(JobError::with_advice(Box::new(stored.map_or_else(bare, Ok).map_err(invalid)?), Some(advice)))
     }
 }

@@ -335,6 +335,14 @@ impl Job {
         self.strict.taken.increment_progress();
     }
 
+    /// Returns the variables with which another client makes the write of the running step.
+    ///
+    /// # Errors
+    /// See [`StrictJob::env`].
+    pub async fn env(&self) -> Result<Vec<(&'static str, String)>, JobError> {
+        self.strict.env().await
+    }
+
     /// Returns the client for reads outside a step. It refuses to send a write.
     pub const fn http(&mut self) -> &mut Http {
         &mut self.http

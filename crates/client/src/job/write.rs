@@ -11,9 +11,10 @@ use super::{
 use crate::{
     Error, ErrorKind, OperationFilter, SendError, fresh_key,
     header_budget::try_fit_headers,
-    hold::{GrantRenewals, wants_newer_grant},
+    hold::GrantRenewals,
     reads::{Location, TaskReads, WriteReads, content_digest},
-    retry::{Invocation, Reply},
+    retry::Invocation,
+    verdict::{self, Earlier, Verdict},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
@@ -26,7 +27,6 @@ use ringfence_protocol::{
     },
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
-use serde::Deserialize;
 use std::{mem, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -51,12 +51,16 @@ pub struct JobWrite<'a> {
     pub(super) is_in_doubt: bool,
     /// The last evidence about a request to a guard, or `None` if that request may have taken effect unseen.
     pub(super) last_evidence: Option<FindingKind>,
-    /// The method and path of a gateway request without a known outcome. The cluster may not have seen it.
+    /// The method and path of a request without a known outcome, for which no other write may stand in.
     unanswered: Option<String>,
     /// The version with which the last request was rejected as stale.
     pub(super) stale: Option<String>,
     /// A copy of the last request's error if that was about its approval, for a step whose function ignores it.
     pub(super) approval_error: Option<JobError>,
+    /// Likewise, the last response if it was a rejection.
+    pub(super) rejection: Option<Box<Response<Bytes>>>,
+    /// Likewise, the reason that a request was not sent.
+    pub(super) refusal: Option<Error>,
     approval_wait: Duration,
     requests_approval: bool,
     /// The missing writes of earlier attempts that have the name of this resumed one, until its first request.
@@ -71,55 +75,17 @@ pub struct JobWrite<'a> {
     pub(super) uses_drafts: bool,
 }
 
-/// The members of an error that describe the record of a key.
-#[derive(Default, Deserialize)]
-struct KeyProblem {
-    error: Option<ErrorCode>,
-    state: Option<OperationState>,
-}
-
 pub(super) fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> {
     response.headers().get(name)?.to_str().ok()
 }
 
 /// Returns what a response proves about its key, or `None` if the outcome is unknown.
 pub(super) fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
-    use ErrorCode::{AnswerTooLarge, FingerprintConflict, KeyRetired, OperationInProgress, OutcomeUnknown};
-
-    if is_success(response) {
-        return Some(FindingKind::Done);
-    }
-    let problem: KeyProblem = serde_json::from_slice(response.body()).unwrap_or_default();
-    match (problem.error, problem.state) {
-        (Some(FingerprintConflict | KeyRetired | AnswerTooLarge), state) => match state? {
-            OperationState::Succeeded => Some(FindingKind::Done),
-            OperationState::Running | OperationState::Unknown => None,
-            OperationState::AwaitingApproval
-            | OperationState::Queued
-            | OperationState::Failed
-            | OperationState::Canceled
-            | _ => Some(FindingKind::Spent),
-        },
-        (Some(OperationInProgress | OutcomeUnknown), _) => None,
-        _ if wants_newer_grant(response) => Some(FindingKind::Rejected),
-        // A proxy can give up on a request that the service still executes, and an unguarded form redirects after a success.
-        _ if matches!(response.status().as_u16(), 302 | 303 | 408 | 499..) => None,
-        _ => Some(FindingKind::Rejected),
-    }
-}
-
-/// Returns whether a response rejects a request because an earlier one with its key has taken effect.
-#[cfg(feature = "reqwest")]
-pub(crate) fn is_already_written(response: &Response<Bytes>) -> bool {
-    evidence(response) == Some(FindingKind::Done) && !is_success(response)
+    Verdict::of(response, Earlier::Unseen).evidence
 }
 
 fn is_success(response: &Response<Bytes>) -> bool {
-    let is_committed = header(response, "ringfence-outcome").is_some();
-    match header(response, "ringfence-state") {
-        Some(state) => state == "succeeded" && header(response, "ringfence-error").is_none(),
-        None => response.status().is_success() || (response.status().is_redirection() && is_committed),
-    }
+    verdict::is_success(response.status(), response.headers())
 }
 
 /// Returns whether a guard may have rejected a write because its statement is for another command or other rows.
@@ -145,7 +111,7 @@ fn with_header(
     Ok(request)
 }
 
-fn outcome_unknown(detail: &str) -> JobError {
+pub(super) fn outcome_unknown(detail: &str) -> JobError {
     Error::Refused { problem: Box::new(Problem::new(ErrorCode::OutcomeUnknown, detail)), unanswered: None }
         .into()
 }
@@ -206,6 +172,8 @@ impl<'a> JobWrite<'a> {
             unanswered: None,
             stale: None,
             approval_error: None,
+            rejection: None,
+            refusal: None,
             approval_wait: Duration::ZERO,
             requests_approval: true,
             missing: Vec::new(),
@@ -308,14 +276,17 @@ impl<'a> JobWrite<'a> {
         if self.has_written {
             return Err(invalid("this write has been made; give each write its own step or name"));
         }
-        if [IDEMPOTENCY_KEY_HEADER, "ringfence-preview"]
-            .iter()
-            .any(|name| request.headers().contains_key(*name))
-        {
-            self.is_unconfirmed = true;
-            return Err(invalid(
-                "the write of a job has its own key, and cannot be a preview; remove that header",
-            ));
+        // The advice for an unknown outcome leads a caller to pass the write's key.
+        let key = request.headers().get(IDEMPOTENCY_KEY_HEADER);
+        let is_own = |key: &HeaderValue| {
+            IdempotencyKey::from_header(key.as_bytes()).is_ok_and(|it| it.as_str() == self.entry.key)
+        };
+        if key.is_some_and(|key| !is_own(key)) || request.headers().contains_key("ringfence-preview") {
+            let refusal = Error::Invalid(
+                "the write of a job has its own key, and cannot be a preview; remove that header".to_owned(),
+            );
+            (self.is_unconfirmed, self.refusal) = (true, Some(refusal.clone()));
+            return Err(refusal.into());
         }
         let line = format!("{} {}", request.method(), request.uri().path());
         if let Some(first) = self.unanswered.as_ref().filter(|first| **first != line) {
@@ -351,9 +322,13 @@ impl<'a> JobWrite<'a> {
         self.is_unconfirmed = !self.has_written;
         let is_unanswered =
             self.finding.is_none() && matches!(result, Err(JobError::Send(_) | JobError::Status(_)));
-        if is_unanswered || matches!(result, Err(JobError::Status(_))) {
-            self.unanswered = (is_unanswered && self.announcement.target.is_none()).then_some(line);
+        if is_unanswered || !self.is_in_doubt {
+            self.unanswered = is_unanswered.then_some(line);
         }
+        self.rejection = match &result {
+            Err(JobError::Status(response)) if !is_unanswered => Some(response.clone()),
+            Ok(_) | Err(_) => None,
+        };
         self.note_approval(result.as_mut().err()).await;
 
         // A failed report must not look like a failed write. A lookup finds the outcome again.
@@ -594,6 +569,10 @@ impl<'a> JobWrite<'a> {
                 .unwrap_or_else(|| JobError::Status(Box::new(response))));
         }
 
+        // The cluster can know of a lost copy's success, whose response an invocation still gets from a resend.
+        if self.invocation.is_some() && Verdict::of(&response, Earlier::followed(had_copy)).needs_resend {
+            return Err(JobError::Status(Box::new(response)));
+        }
         let may_be_done = kind == Some(FindingKind::Done) || self.entry.outcome == HistoryOutcome::Done;
         match if may_be_done { self.already_written().await? } else { None } {
             // A service that answers no lookups still describes the write in its rejection.
@@ -609,13 +588,15 @@ impl<'a> JobWrite<'a> {
         }
     }
 
-    /// Like [`evidence`]. An invocation takes `busy` for a rejection, because it resends every write that may be lost.
+    /// Like [`evidence`]. An invocation knows of every copy, because it resends each write that may be lost.
     fn evidence_of(&self, response: &mut Response<Bytes>) -> Option<FindingKind> {
-        if self.invocation.is_none() || Reply::of(response) != Reply::Busy {
-            return evidence(response);
+        let usual = evidence(response);
+        if usual.is_some() || self.invocation.is_none() {
+            return usual;
         }
+        let kind = Verdict::of(response, Earlier::None).evidence?;
         response.extensions_mut().insert(Diagnosis { kind: ErrorKind::Unavailable, advice: None });
-        Some(FindingKind::Rejected)
+        Some(kind)
     }
 
     /// Records at once a success of which the service keeps no record, so that no retry sends the write again.

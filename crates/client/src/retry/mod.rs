@@ -2,9 +2,9 @@
 //!
 //! An *invocation* is one call of the caller's function. It has its own reads, and makes at most one write.
 #![cfg_attr(not(feature = "reqwest"), allow(dead_code, reason = "the call needs the HTTP client"))]
-mod reply;
+mod conflict;
 
-pub(crate) use reply::{Conflict, Reply};
+pub(crate) use conflict::Conflict;
 
 use crate::{
     Error, LeaseView, Lost,
@@ -127,9 +127,9 @@ impl Invocation {
         }
     }
 
-    /// Returns the key of a write of this call whose response was lost, and whose resend got a conflict.
+    /// Returns the key of a write of this call that was rejected, although another copy of it may exist.
     ///
-    /// The first copy can still be on its way, and a handler that chooses its rows can then choose others. Later writes
+    /// That copy can still be on its way, and a handler that chooses its rows can then choose others. Later writes
     /// therefore keep the key, so that only one takes effect.
     pub(crate) fn lost_key(&self) -> Option<IdempotencyKey> {
         lock(&self.lost_key).clone()

@@ -4,6 +4,10 @@ use ringfence_protocol::{Action, ErrorCode, Problem, ResourceId, Scope};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
+/// The cluster accepts no more in one operation.
+const MAX_ACTIONS: usize = 16;
+const MAX_SCOPES: usize = 64;
+
 /// Returns those of a route's further actions that a command performs. The client gets the text of an error.
 pub type AddActions = fn(&Value) -> Result<Vec<&'static str>, String>;
 
@@ -42,6 +46,11 @@ impl Declarations {
     }
 
     pub(super) fn set_actions(&mut self, actions: &[&'static str], add: AddActions) {
+        assert!(
+            actions.len() <= MAX_ACTIONS,
+            "a route has {} further actions; declare at most {MAX_ACTIONS}",
+            actions.len()
+        );
         let parse = |name: &&str| {
             let action =
                 name.parse::<Action>().ok().filter(|it| !it.is_any() && !name.eq_ignore_ascii_case("create"));
@@ -61,6 +70,7 @@ impl Declarations {
             );
         }
         self.covers.extend(templates);
+        assert!(self.covers.len() <= MAX_SCOPES, "a route covers over {MAX_SCOPES} scopes; use subtrees");
     }
 
     /// Adds the declarations to a route's `x-ringfence`. A name that is not a parameter of `path` is a field of the command.
@@ -195,6 +205,26 @@ mod tests {
         for to in [json!("**"), json!("2/**"), json!(""), json!(null), json!([2])] {
             assert_eq!(extent(&json!({"cents": 1, "to": to})), Err(ErrorCode::InvalidField), "{to}");
         }
+    }
+
+    #[test]
+    fn a_route_can_declare_as_much_as_the_cluster_accepts() {
+        let mut route = Declarations::NONE;
+        route.set_actions(&["large"; MAX_ACTIONS], |_| Ok(Vec::new()));
+        route.add_covers(&["port/**"; MAX_SCOPES]);
+        assert_eq!((route.further_actions.len(), route.covers.len()), (16, 64));
+    }
+
+    #[test]
+    #[should_panic(expected = "declare at most 16")]
+    fn a_route_cannot_declare_more_further_actions() {
+        refunds().set_actions(&["large"; MAX_ACTIONS + 1], |_| Ok(Vec::new()));
+    }
+
+    #[test]
+    #[should_panic(expected = "over 64 scopes")]
+    fn a_route_cannot_cover_more_scopes() {
+        refunds().add_covers(&["port/**"; MAX_SCOPES + 1]);
     }
 
     #[test]

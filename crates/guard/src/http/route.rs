@@ -295,7 +295,7 @@ impl Route {
     /// An error, or an action that is not declared, rejects the write.
     ///
     /// # Panics
-    /// If an action is not a valid name, or is `create`.
+    /// If there are more than 16 actions, or one is not a valid name, or is `create`.
     #[must_use]
     pub fn further_actions(mut self, actions: &[&'static str], add: AddActions) -> Self {
         self.declarations.set_actions(actions, add);
@@ -308,7 +308,7 @@ impl Route {
     /// requires approval in any of these scopes applies to the write, and a denial there still holds.
     ///
     /// # Panics
-    /// If a template is not that of a scope.
+    /// If there are more than 64 templates, or one is not that of a scope.
     #[must_use]
     pub fn covers(mut self, templates: &[&'static str]) -> Self {
         self.declarations.add_covers(templates);

@@ -12,7 +12,7 @@ from ringfence._job import lookup
 from ringfence._job.lookup import GuardRecord, Lookups
 from ringfence._keys.route import Part, RoutingNames
 
-from ..support import URL, response
+from ..support import URL, response, response_from, vectors
 
 
 def found(is_fenced=True):
@@ -89,16 +89,22 @@ def test_a_lookup_takes_the_route_and_credential_of_its_write(service, look_up):
     )
 
 
-def test_any_other_response_does_not_show_that_a_write_is_absent(service, look_up):
-    for reply in (
-        response(200, {"records": {}, "fenced": True}),
-        response(404),
-        response(501),
-        httpx.Response(307, headers={"Location": "/elsewhere"}),
-        httpx.ConnectError("[SSL: CERTIFICATE_VERIFY_FAILED]"),
-    ):
-        service.replies = [reply, found()]
-        assert look_up() is None, reply
+@pytest.mark.parametrize("case", vectors("lookups"), ids=lambda case: case["name"])
+def test_a_lookup_ends_as_in_the_other_clients(service, look_up, case):
+    failures = {"tls": "[SSL: CERTIFICATE_VERIFY_FAILED]", "connect": "Connection refused"}
+    service.replies = [
+        httpx.ConnectError(failures[case["failure"]]) if "failure" in case else response_from(case)
+    ]
+    try:
+        result = "found" if look_up() else "unsupported"
+    except Unavailable:
+        result = "failed"
+    assert result == case["result"]
+
+
+def test_a_lookup_follows_no_redirect(service, look_up):
+    service.replies = [httpx.Response(307, headers={"Location": "/elsewhere"}), found()]
+    assert look_up() is None
 
 
 def test_a_temporary_failure_is_retried(service, look_up):

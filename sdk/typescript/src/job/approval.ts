@@ -60,10 +60,9 @@ export async function claimFor({ init }: Prepared, response: Response): Promise<
   const { error, resource, action, command, further_actions, covers, read_positions, summary } = problem;
   if (error !== "approval_required" || !resource || !action) return undefined;
 
-  // Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header binds no
-  // approval, or the approver would be asked twice for a step that reads again in each attempt.
-  const etag = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
-  const version = etag && ONE_VERSION.exec(init.headers.get("Ringfence-If-Version") ?? etag)?.[1];
+  // Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag.
+  const condition = init.headers.get("Ringfence-If-Version") ?? init.headers.get("If-Match") ?? "";
+  const version = ONE_VERSION.exec(condition)?.[1];
   return {
     resource,
     action,

@@ -64,7 +64,14 @@ export async function lookUp(
       const problem = messageOf(reason).replace(/\?\S+/g, "");
       debugJob(lease, "a lookup at %s has failed (%s)", url, problem);
 
-      if (isError(reason) && "code" in reason && TLS_ERROR.test(String(reason.code))) return undefined;
+      if (isError(reason) && "code" in reason && TLS_ERROR.test(String(reason.code))) {
+        const advice = "set NODE_EXTRA_CA_CERTS, or pass a `fetch` with the service's certificates to `take`";
+        throw new Unavailable(
+          "unavailable",
+          `cannot ask ${url} about the job's writes (${problem}); ${advice}`,
+          { cause },
+        );
+      }
       if (now() >= deadline) {
         const message = `cannot ask ${url} about the job's writes (${problem}); retry once it is reachable`;
         throw new Unavailable("unavailable", message, { cause });
@@ -99,7 +106,7 @@ async function send(
   const init = { ...(dispatcher && { dispatcher }), method: "GET", headers, signal };
   const response = await fetch(url + query, { ...init, redirect: "manual" });
 
-  if (response.ok && response.headers.get("Ringfence-Outcome") === "lookup") {
+  if (response.headers.get("Ringfence-Outcome") === "lookup") {
     const { fenced, records } = (await response.json()) as {
       fenced: boolean;
       records: Record<string, LookupRecord>;
@@ -111,7 +118,7 @@ async function send(
   response.body?.cancel().catch(() => {});
   const { status } = response;
   const failure = new Error(`the lookup got ${status} ${error ?? response.statusText}`);
-  const isTemporary = (status >= 500 && status !== 501) || status === 408 || status === 429 || retryable;
+  const isTemporary = (status >= 499 && status !== 501) || status === 408 || status === 429 || retryable;
   if (isTemporary || error === "grant_expired") throw failure;
 
   debugJob(lease, "%s does not answer lookups (%s)", url, failure.message);

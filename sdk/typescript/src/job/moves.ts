@@ -68,7 +68,7 @@ export class Moves {
     const current = this.origins.get(old);
     if (!current) return undefined;
     return new StepError(
-      "forbidden",
+      "invalid_step",
       `a request to ${old} was not sent, because that service has moved; send it to ${current}, also if its URL ` +
         "is from the result of an earlier step",
     );

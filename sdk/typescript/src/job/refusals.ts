@@ -12,12 +12,12 @@ const BOTH_WAYS =
   "If a callback inside a step has lost the async context, wrap it there with `AsyncResource.bind`";
 
 export function unnamedWrite(what: string): StepError {
-  return new StepError("forbidden", `a job records every write, so ${what} was not sent. ${BOTH_WAYS}`);
+  return new StepError("invalid_step", `a job records every write, so ${what} was not sent. ${BOTH_WAYS}`);
 }
 
 export function unrecordedWrite(): StepError {
   return new StepError(
-    "forbidden",
+    "invalid_step",
     "the job's history would miss a write that uses `lease.headers()`; " +
       `send it with guardFetch or gatewayFetch. ${BOTH_WAYS}`,
   );

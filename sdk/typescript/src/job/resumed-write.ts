@@ -1,4 +1,4 @@
-import { type Evidence, evidenceOf, evidenceOfError, markUnsent } from "../request/evidence.js";
+import { type Evidence, evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import { keyOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import { findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
@@ -43,6 +43,8 @@ export async function sendResumed(
     throw error;
   });
   warnIfUnguarded(request, response);
-  await report(await evidenceOf(response), response);
+  const evidence = await evidenceOf(response);
+  await report(evidence, response);
+  if (evidence === "done" && !isSuccess(response)) throw await recorder.alreadyWritten(entry!, response);
   return response;
 }

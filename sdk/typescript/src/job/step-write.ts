@@ -5,7 +5,8 @@ import type { HistoryEntry, Operation } from "../common/types.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import { hasMark, UNGUARDED } from "../request/route.js";
-import { type Adapter, LOST_STATUSES } from "../request/send.js";
+import type { Adapter } from "../request/send.js";
+import { isLostStatus } from "../request/verdict.js";
 import { findByKey } from "../transport/operations.js";
 import { addAdvice } from "./advice.js";
 import {
@@ -138,7 +139,7 @@ export class StepWrite {
     for (let resendsLeft = this.resendsLostWrites ? MAX_RESENDS : 0; resendsLeft > 0; resendsLeft--) {
       try {
         const response = await this.#sendToGuard(adapter, request);
-        if (!this.#isUnanswered || !LOST_STATUSES.includes(response.status)) return response;
+        if (!isLostStatus(response.status)) return response;
         await response.arrayBuffer().catch(() => undefined);
       } catch (error) {
         if (!(error instanceof OutcomeUnknown && this.#isUnanswered) || signal?.aborted) throw error;
@@ -271,7 +272,7 @@ export class StepWrite {
   #checkRunning(): void {
     if (this.hasEnded)
       throw new StepError(
-        "forbidden",
+        "invalid_step",
         `the step "${this.step}" has ended; await its write inside its function`,
       );
   }

@@ -38,7 +38,7 @@ export function checkStepRun(run: Run | undefined): void {
   const call = stepCalls.getStore();
   if (!call || call.hasEnded || call.recorder.lease.run === run) return;
   call.refusal = new StepError(
-    "forbidden",
+    "invalid_step",
     `the step "${call.name}" cannot write under another run; use the job's own lease and client`,
   );
   throw call.refusal;
@@ -280,7 +280,7 @@ export class StepCall {
 
   #refusalOf(what: string, request?: Prepared): StepError | undefined {
     const refuse = (why: string) =>
-      new StepError("forbidden", `${what} was not sent, because the step "${this.name}" ${why}`);
+      new StepError("invalid_step", `${what} was not sent, because the step "${this.name}" ${why}`);
     const how = this.runInner ? ' inside the tool, as in `await lease.step("mail", id, sendMail)`' : "";
     if (this.#hasWritten || (this.#lost && this.#lost.digest !== request?.digest))
       return refuse(`has already made a write; give each write a step of its own${how}`);

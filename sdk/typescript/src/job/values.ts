@@ -22,7 +22,7 @@ export function encodeInput(step: string, input: unknown): string {
   } catch (error) {
     const { cause = error } = error as Error;
     throw new StepError(
-      "invalid_field",
+      "invalid_step",
       `cannot compare the input of the step "${step}": ${messageOf(cause)}; pass only data that identifies its effect`,
       { cause },
     );
@@ -50,7 +50,7 @@ export function serializeResult(step: string, value: unknown, lease: Lease): str
     return text;
   } catch (cause) {
     throw new StepError(
-      "invalid_field",
+      "invalid_step",
       `cannot store ${subject}: ${messageOf(cause)}; return only the data that the job needs, such as an ID`,
       { cause },
     );

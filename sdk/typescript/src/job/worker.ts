@@ -64,7 +64,7 @@ export class Worker {
     if (this.attempt > 1) await this.#recorder.takeOver();
     const result = await work();
 
-    if (this.finishRefusal && !this.#ending) throw new StepError("invalid_transition", this.finishRefusal);
+    if (this.finishRefusal && !this.#ending) throw new StepError("invalid_step", this.finishRefusal);
     await (this.#ending?.done ?? this.finish());
     return result;
   }
@@ -162,7 +162,7 @@ export class Worker {
       // A loop can change the object before the function starts.
       if (typeof input !== "object" || digestInput(name, input) === digest) return work(input);
       throw new StepError(
-        "invalid_field",
+        "invalid_step",
         `the input of the step "${name}" changed during the call; pass each step its own copy`,
       );
     };
@@ -182,7 +182,7 @@ export class Worker {
     refuseInTry(`the step "${begin.step}"`);
     if (this.#call ?? this.runOnceAttempt)
       throw new StepError(
-        "invalid_transition",
+        "invalid_step",
         `the step "${begin.step}" is inside another step or a run-once function; call it after that has returned`,
       );
     return this.#during(`the step "${begin.step}"`, () => this.#steps.call({ ...begin }, work, rules));

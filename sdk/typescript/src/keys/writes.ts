@@ -1,14 +1,15 @@
 import { randomUUID } from "node:crypto";
-import { InvalidRequest } from "../common/errors.js";
-import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
+import { AlreadyWritten, InvalidRequest } from "../common/errors.js";
+import { logWarning } from "../common/log.js";
+import { earlierCopyOf, evidenceOfError } from "../request/evidence.js";
 import { invocations } from "../request/invocation.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import { counted, type Declared, isTenant, partsOf } from "../request/route.js";
 import type { Adapter } from "../request/send.js";
-import { isKeyOpen } from "./usage.js";
+import { type Verdict, verdictOf } from "../request/verdict.js";
 
 /** Limits the memory of a long-lived holder that never retries. */
-const MAX_OPEN = 10_000;
+export const MAX_OPEN = 10_000;
 const UPDATES = ["PUT", "PATCH", "DELETE"];
 
 interface Identity {
@@ -45,6 +46,8 @@ export class WriteKeys {
   /** The writes without an outcome that are not in flight, oldest first. */
   readonly #open = new Set<OpenWrite>();
 
+  constructor(private readonly limit = MAX_OPEN) {}
+
   /** Sets the write's key unless it has one, and calls `send`. `chooseKey` can replace a random key. `declared` is missing outside a job. */
   async send(
     adapter: Adapter,
@@ -60,33 +63,41 @@ export class WriteKeys {
     const key = earlier?.key ?? (given === undefined ? (fixed ?? chooseKey?.() ?? randomUUID()) : undefined);
     const overwritten = earlier ? [] : this.#overwrittenBy(identity);
     // Concurrent writes that fail together must not keep each other from retrying.
-    const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);
+    const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite();
 
     if (key) request.init.headers.set("Idempotency-Key", key);
     request.hasLostCopy = earlier?.mayHaveEffect;
-    let isOpen = true;
-    let evidence: Evidence = "unknown";
+    let verdict: Verdict = { evidence: "unknown", key: "open" };
     try {
       const response = await send();
-      isOpen = await isKeyOpen(response, earlier !== undefined).catch(() => true);
-      if (response.ok) for (const open of overwritten) this.#open.delete(open);
-      evidence = await evidenceOf(response);
+      // `retryOnConflict` sets `hasLostCopy` when it resends the write.
+      verdict = await verdictOf(
+        response,
+        request.hasLostCopy ? "lost" : earlier ? "pending" : earlierCopyOf(response),
+      );
       return response;
     } catch (error) {
-      evidence = evidenceOfError(error);
+      const evidence = evidenceOfError(error);
+      verdict = { evidence, key: evidence === "rejected" && !request.hasLostCopy ? "pending" : "open" };
+      if (error instanceof AlreadyWritten) verdict = { evidence: "done", key: "free" };
       throw error;
     } finally {
-      if (evidence === "rejected") retract?.();
-      const mayHaveEffect = evidence !== "rejected" || earlier?.mayHaveEffect === true;
-      if (isOpen && key)
-        this.#keep({ ...identity, key, mayHaveEffect, laterWrites: 0, hasLaterLease: false });
+      if (verdict.evidence === "rejected") retract?.();
+      if (verdict.evidence === "done") for (const open of overwritten) this.#open.delete(open);
+      if (verdict.key !== "free" && key)
+        this.#keep({
+          ...identity,
+          key,
+          mayHaveEffect: verdict.key === "open",
+          laterWrites: 0,
+          hasLaterLease: false,
+        });
     }
   }
 
   /** Notes the start of a write, and returns a function to call if it certainly had no effect. */
-  noteWrite(lease?: string): () => void {
-    // Two leases of a run cover different resources, so a write under one cannot reverse a write under the other.
-    const passed = [...this.#open].filter((open) => !lease || !open.lease || open.lease === lease);
+  noteWrite(): () => void {
+    const passed = [...this.#open];
     for (const open of passed) open.laterWrites++;
     return () => passed.forEach((open) => open.laterWrites--);
   }
@@ -123,7 +134,12 @@ export class WriteKeys {
   }
 
   #keep(open: OpenWrite): void {
-    if (this.#open.add(open).size > MAX_OPEN) this.#take(() => true);
+    if (this.#open.add(open).size <= this.limit) return;
+    const { method, url, key } = this.#take(() => true)!;
+    logWarning(
+      `ringfence: the run has too many writes without an outcome, so it has evicted the key of ${method} ` +
+        `${new URL(url).pathname}, and an equal request is now a new write; to retry that one, set Idempotency-Key to ${key}`,
+    );
   }
 
   /** After "close" is lost and "reopen" succeeds, another "close" must be executed and not replayed. */

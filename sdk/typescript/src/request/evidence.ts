@@ -1,19 +1,9 @@
 /** What a response or an error proves about the effect of a write. */
 import type { Problem } from "../common/types.js";
 import { parseJson } from "../transport/wire.js";
+import { type Earlier, type Evidence, verdictOf } from "./verdict.js";
 
-/**
- * - `done`: the target has a success for the key, from this request or an earlier one.
- * - `rejected`: this request had no effect. An earlier one may still arrive.
- * - `spent`: the key belongs to another request, which had no effect.
- * - `unknown`: the write may have taken effect, or may still do so.
- */
-export type Evidence = "done" | "rejected" | "spent" | "unknown";
-
-const KEY_ERRORS = ["fingerprint_conflict", "key_retired", "answer_too_large"];
-const OPEN_ERRORS = ["operation_in_progress", "outcome_unknown"];
-/** An unguarded route can redirect after its effect, and a proxy can give up on a request that is still executing. */
-const INCONCLUSIVE_STATUSES = [302, 303, 408, 499];
+export { type Evidence, isSuccess } from "./verdict.js";
 
 const unsent = new WeakSet<object>();
 
@@ -23,41 +13,24 @@ export function markUnsent<T>(error: T): T {
   return error;
 }
 
-const rejections = new WeakSet<Response>();
+const onlyCopies = new WeakSet<Response>();
 
-/** Notes that a server error shows no effect, because it is the response to a write's only copy. */
-export function markRejected(response: Response): void {
-  rejections.add(response);
+/** Notes that the SDK has followed every send of a write, and that this is the response to its only copy. */
+export function markOnlyCopy(response: Response): void {
+  onlyCopies.add(response);
+}
+
+/** Returns what is known of other copies of a request that is not a retry. */
+export function earlierCopyOf(response: Response): Earlier {
+  return onlyCopies.has(response) ? "none" : "unseen";
 }
 
 export function evidenceOfError(error: unknown): Evidence {
   return unsent.has(error as object) ? "rejected" : "unknown";
 }
 
-export function isSuccess({ ok, status, headers }: Response): boolean {
-  const state = headers.get("Ringfence-State");
-  if (state) return state === "succeeded" && !headers.has("Ringfence-Error");
-  return ok || (status < 400 && headers.has("Ringfence-Outcome"));
-}
-
 export async function evidenceOf(response: Response): Promise<Evidence> {
-  if (isSuccess(response)) return "done";
-  const { status, headers } = response;
-  const problem = await problemOf(response).catch(() => undefined);
-  if (!problem) return "unknown";
-
-  const { error = "" } = problem;
-  const state = problem.state ?? headers.get("Ringfence-State");
-  if (OPEN_ERRORS.includes(error) || state === "running" || state === "unknown") return "unknown";
-  if (KEY_ERRORS.includes(error)) {
-    if (!state) return "unknown";
-    return state === "succeeded" ? "done" : "spent";
-  }
-
-  // The gateway reports an SSH command or MCP tool that failed midway with 422 or 200.
-  if (headers.has("Ringfence-State")) return status === 422 || response.ok ? "unknown" : "rejected";
-  if (headers.has("Ringfence-Error") || rejections.has(response)) return "rejected";
-  return status >= 500 || INCONCLUSIVE_STATUSES.includes(status) ? "unknown" : "rejected";
+  return (await verdictOf(response, earlierCopyOf(response))).evidence;
 }
 
 /** Returns the members of an error. If a preset has given it another format, only `error` remains. */

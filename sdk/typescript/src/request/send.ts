@@ -11,8 +11,6 @@ const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNE
 /** A renewal that is already in progress can bring another outdated grant. */
 const MAX_RENEWALS = 3;
 const MAX_GRANT_PAUSE_MS = 10_000;
-/** A proxy gives these in place of a response that it has lost. */
-export const LOST_STATUSES = [502, 503, 504];
 
 /** The settings of one `guardFetch` or `gatewayFetch`. */
 export interface Adapter {

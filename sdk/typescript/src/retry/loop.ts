@@ -3,11 +3,9 @@ import {
   AlreadyWritten,
   ApprovalDenied,
   ApprovalPending,
-  InvalidRequest,
   isError,
   LeaseLost,
   OutcomeUnknown,
-  StepError,
   WriteRejected,
 } from "../common/errors.js";
 import { observers } from "../job/observer.js";
@@ -19,7 +17,7 @@ import { enclosingAttempts } from "../request/invocation.js";
 import { keyOf, labelOf } from "../request/prepare.js";
 import { refuseInTry, tries } from "../request/tries.js";
 import { backOff } from "./resend.js";
-import { type Conflict, Try } from "./try.js";
+import { type Conflict, mistake, Try } from "./try.js";
 
 const MAX_TRIES = 32;
 /** Another try cannot resolve these, whatever has happened to the last write. */
@@ -42,7 +40,7 @@ export async function retryOnConflict<T>(
   work: (current: Try) => T | PromiseLike<T>,
 ): Promise<T> {
   const step = runningStep(lease.run);
-  checkCaller(step ? StepError : InvalidRequest);
+  checkCaller(step !== undefined);
   lease.checkHeld();
 
   let sharedKey: string | undefined;
@@ -69,10 +67,9 @@ export async function retryOnConflict<T>(
   }
 }
 
-function checkCaller(Refusal: typeof StepError): void {
+function checkCaller(isInStep: boolean): void {
   refuseInTry("another call of it");
-  const refuse = (where: string) =>
-    new Refusal("forbidden", `\`retryOnConflict\` cannot run inside ${where}`);
+  const refuse = (where: string) => mistake(isInStep, `\`retryOnConflict\` cannot run inside ${where}`);
   if (enclosingAttempts().length > 0)
     throw refuse("a run-once function, whose write has one key and one approval; use a job's step instead");
   if (observers.getStore()?.onWrite)
@@ -89,7 +86,7 @@ function isFinal(error: unknown): boolean {
 
 async function rejection({ request, response, final }: Conflict, cause: unknown): Promise<WriteRejected> {
   const error = new WriteRejected("", response, { cause });
-  const what = `${labelOf(request)} got ${response.status} ${(await problemOf(response)).error}`;
+  const what = `${labelOf(request)} got ${response.status} ${(await problemOf(response)).error ?? response.statusText}`;
   error.message = final
     ? `${what}, and ${FINAL_REASONS[final]}`
     : `${what} in the last of ${MAX_TRIES} tries; call \`retryOnConflict\` again later, or shorten its function`;

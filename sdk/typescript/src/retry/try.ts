@@ -4,7 +4,7 @@ import { AlreadyWritten, InvalidRequest, OutcomeUnknown, StepError } from "../co
 import { copyOf } from "../job/responses.js";
 import type { StepCall } from "../job/step.js";
 import type { Lease } from "../lease.js";
-import { evidenceOf, evidenceOfError, isSuccess, markUnsent, problemOf } from "../request/evidence.js";
+import { evidenceOfError, isSuccess, markUnsent, problemOf } from "../request/evidence.js";
 import { fitHeaders } from "../request/header-budget.js";
 import { MAX_DIRECT_READS, READ_POSITION } from "../request/position-header.js";
 import { isWrite, keyOf, labelOf, type Prepared } from "../request/prepare.js";
@@ -18,6 +18,7 @@ import {
 import { urlOf } from "../request/remembered.js";
 import type { RunningTry } from "../request/tries.js";
 import { parseUrl } from "../request/url.js";
+import { verdictOf } from "../request/verdict.js";
 import { type Final, TryPositions } from "./positions.js";
 import { sendUntilKnown } from "./resend.js";
 
@@ -61,7 +62,7 @@ export class Try implements RunningTry {
   }
 
   refusal(message: string): Error {
-    return markUnsent(new (this.step ? StepError : InvalidRequest)("forbidden", message));
+    return markUnsent(mistake(this.step !== undefined, message));
   }
 
   /** `began` is the moment of the request, from `copies.tick`. */
@@ -127,16 +128,18 @@ export class Try implements RunningTry {
   }
 
   async #noteResponse(request: Prepared, response: Response, isGateway: boolean): Promise<void> {
-    const [evidence, { error }] = [await evidenceOf(response), await problemOf(response)];
+    const { evidence, isConflict, bindsKey, isStored } = await verdictOf(
+      response,
+      request.hasLostCopy ? "lost" : "none",
+    );
+    const { error } = await problemOf(response);
     this.conflict = undefined;
     this.#mayHaveWritten = evidence === "done" || evidence === "unknown";
     if (evidence === "done" && !isSuccess(response)) throw alreadyWritten(request, response);
 
-    // A `busy` can also be the response to a resend by the program's own `fetch`. A stored rejection ends every copy.
-    const isStored = evidence === "spent" || response.headers.has("Ringfence-Outcome");
     if (isStored) this.sharedKey = undefined;
-    else if (request.hasLostCopy || error === "busy") this.sharedKey = keyOf(request);
-    if (evidence !== "rejected" || (error !== "stale_version" && error !== "busy")) return;
+    else if (bindsKey) this.sharedKey = keyOf(request);
+    if (!isConflict) return;
 
     const isFinalAtGateway = response.headers.get("Ringfence-Conflict") === "final";
     const final = isGateway ? (isFinalAtGateway ? "gateway" : undefined) : this.#final;
@@ -202,6 +205,11 @@ export class Try implements RunningTry {
     remembered.noteOwnCopy(origin, positionsIn(response), reader);
     this.#run.noteChanges(url, response, { step: this.step?.reads });
   }
+}
+
+/** Returns the error for a request or a call that the function of `retryOnConflict` must not make. */
+export function mistake(isInStep: boolean, message: string): Error {
+  return isInStep ? new StepError("invalid_step", message) : new InvalidRequest("invalid_field", message);
 }
 
 /** Only a write has a writer ID at a guard, and an operation at a gateway. */

@@ -78,17 +78,6 @@ def has(sdk: str) -> Callable[[str], bool]:
     return lambda feature: feature not in SDKS[sdk].lacks
 
 
-@pytest.fixture
-def mistake(sdk: str) -> Callable[..., object]:
-    """Expect the `StepError` for a mistake, with the code that the SDK has released for it."""
-
-    def raises(name: str, match: str | None = None) -> object:
-        code = SDKS[sdk].codes.get(name)
-        return pytest.raises(ringfence.StepError, match=match, check=lambda error: code in (None, error.code))
-
-    return raises
-
-
 @pytest.fixture(scope="package")
 def shops(
     tenant: Tenant, postgres: Postgres, tmp_path_factory: pytest.TempPathFactory
@@ -136,6 +125,12 @@ def new_order(driver: Driver, tenant: Tenant, client: ringfence.Client) -> Calla
 @pytest.fixture
 def order(new_order: Callable[..., Order], shop: Shop) -> Order:
     return new_order(shop)
+
+
+@pytest.fixture
+def reading(order: Order, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the order's workers a client for reads, which in Rust only `Job` has."""
+    monkeypatch.setattr(order, "take", functools.partial(order.take, remembers_reads=True))
 
 
 @pytest.fixture

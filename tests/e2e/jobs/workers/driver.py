@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Self
 
 import httpx
+import pytest
 import ringfence
 
 from harness.process import environment
@@ -18,6 +19,11 @@ _numbers = itertools.count(1)
 
 class Crash(Exception):
     pass
+
+
+def mistake(match: str) -> Any:
+    """Expect the error for a mistake that the SDK itself finds in a job."""
+    return pytest.raises(ringfence.StepError, match=match, check=lambda error: error.code == "invalid_step")
 
 
 class Driver:
@@ -135,6 +141,7 @@ class Lease:
         name: str | None = None,
         wait_ms: int | None = None,
         request_approval: bool | None = None,
+        read: bool | None = None,
     ) -> Any:
         text, headers = None, headers or {}
         if body is not None:
@@ -150,6 +157,7 @@ class Lease:
                 name=name,
                 wait_ms=wait_ms,
                 request_approval=request_approval,
+                read=read,
             )
         )
 

@@ -12,4 +12,5 @@ guard_in_ci = pytest.mark.parametrize(
     "kind", ["guard", *(pytest.param(mode, marks=pytest.mark.long) for mode in ("explicit", "transparent"))]
 )
 gateway_only = pytest.mark.parametrize("kind", in_ci(["explicit", "transparent"], "explicit"))
+with_reads = pytest.mark.usefixtures("reading")
 each_library = pytest.mark.parametrize("library", in_ci(SENDERS, "httpx", "httpx2-async", "requests"))

@@ -9,13 +9,9 @@ from harness.api import HTTP
 from harness.gateway import DROP
 from harness.selection import in_ci
 
-from .sdks import needs
 from .shop import INVALID
 
-pytestmark = [
-    needs("env"),
-    pytest.mark.parametrize("kind", in_ci(["explicit", "transparent"], "transparent")),
-]
+pytestmark = pytest.mark.parametrize("kind", in_ci(["explicit", "transparent"], "transparent"))
 
 
 @pytest.fixture

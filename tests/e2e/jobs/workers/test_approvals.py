@@ -159,30 +159,29 @@ def test_approval_names_the_guards_version_instead_of_the_applications_etag(shop
 
 
 @pytest.mark.matrix
-def test_approval_of_a_write_without_if_match_outlasts_a_version(sdk, shop, order, inbox):
-    """Released programs rely on this: a step that reads again after the approval is not asked twice."""
-    if sdk == "rust":
-        pytest.skip("Rust has always bound the approval to `Ringfence-If-Version`")
-
+def test_approval_is_bound_to_the_guards_version_without_if_match(shop, order, inbox):
     shop.insert_note(order.name, "first")
     with order.take() as lease:
         with pytest.raises(ApprovalPending):
             save_note(order, lease, headers={"Ringfence-If-Version": "1"})
         inbox.approve()
         shop.insert_note(order.name, "edited")
+        with pytest.raises(ApprovalPending):
+            save_note(order, lease, headers={"Ringfence-If-Version": "2"})
+        inbox.approve()
         save_note(order, lease, headers={"Ringfence-If-Version": "2"})
-    assert order.effects == ["note first", "note edited", "note job"] and len(inbox.requests()) == 1
+    assert order.effects == ["note first", "note edited", "note job"] and len(inbox.requests()) == 2
 
 
 @pytest.mark.parametrize("denier", ["person", "rule"])
-def test_denial_is_final_even_if_the_function_ignores_it(has, approver, order, inbox, denier):
+def test_denial_is_final_even_if_the_function_ignores_it(approver, order, inbox, denier):
     def attempt():
         def ignore_decision():
             with suppress(ApprovalPending, ApprovalDenied):
                 order.send(lease, "ship")
 
         with order.take() as lease:
-            lease.step("ship", ignore_decision) if has("error details") else ship(order, lease)
+            lease.step("ship", ignore_decision)
 
     if denier == "rule":
         inbox.tenant.set_rules({"scope": order.resource, "deny": True})

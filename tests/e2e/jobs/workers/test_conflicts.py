@@ -163,13 +163,18 @@ def test_conflict_after_an_approval_gets_a_new_one(note, inbox):  # noqa: F811
 
 
 @guard_in_ci
-@pytest.mark.parametrize("fault", first_in_ci("lost response", "lost request", "proxy", "busy"))
+@pytest.mark.parametrize("fault", first_in_ci("lost response", "lost request", "proxy", "busy", "login"))
 def test_lost_write_is_resent_without_another_call(note, shop, fault):
     def proxy(request):
         shop.forward(request)
         return Reply(502)
 
-    faults = {"lost request": [DROP], "proxy": [proxy], "busy": [shop.lose_response, BUSY]}
+    faults = {
+        "lost request": [DROP],
+        "proxy": [proxy],
+        "busy": [shop.lose_response, BUSY],
+        "login": [shop.lose_response, *map(Reply, (401, 403, 404, 425, 429))],
+    }
     shop.script_writes(*faults.get(fault, [shop.lose_response]))
     with note.take() as lease:
         assert note.save(lease) in (200, 201)

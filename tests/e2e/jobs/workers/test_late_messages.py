@@ -9,7 +9,6 @@ from harness.selection import in_ci
 
 from .driver import Crash
 from .marks import guard_only
-from .sdks import needs
 
 
 @pytest.fixture(params=["expired", "paused"])
@@ -44,7 +43,6 @@ def test_failed_delivery_does_not_cancel_the_continuation(outdated):
 
 
 @guard_only
-@needs("only_this_id")
 def test_handler_can_spare_the_continuation_without_a_take(outdated):
     order, first = outdated
     order.cancel(first, only_this_id=True)
@@ -55,7 +53,6 @@ def test_handler_can_spare_the_continuation_without_a_take(outdated):
 
 @pytest.mark.matrix_except("expired-*-python-*", "paused-*-typescript-*")
 @guard_only
-@needs("only_this_id")
 @pytest.mark.parametrize("canceler", ["other client", "no failed take", "declared"])
 def test_any_other_cancel_by_the_first_id_ends_the_job(client, driver, outdated, canceler):
     order, first = outdated

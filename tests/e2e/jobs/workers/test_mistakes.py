@@ -10,7 +10,7 @@ from ringfence import AlreadyWritten, LeaseLost, NoEffect, OutcomeUnknown, StepE
 from harness.gateway import DROP, Reply
 
 from .driver import Crash
-from .marks import gateway_only, guard_in_ci, guard_only
+from .marks import gateway_only, guard_in_ci, guard_only, with_reads
 from .sdks import needs
 from .shop import INVALID
 
@@ -43,7 +43,7 @@ def pay_by_card(order, lease, text=""):
     return lease.step("card", lambda: order.send(lease, "card", text).status_code)
 
 
-def test_refusal_before_a_fallback_is_replayed_until_a_person_resolves_it(has, shop, order):
+def test_refusal_before_a_fallback_is_replayed_until_a_person_resolves_it(shop, order):
     with suppress(Crash), order.take() as lease:
         with pytest.raises(WriteRejected):
             pay_by_card(order, lease, INVALID)
@@ -55,8 +55,7 @@ def test_refusal_before_a_fallback_is_replayed_until_a_person_resolves_it(has, s
             with pytest.raises(WriteRejected) as raised:
                 lease.step("card", pytest.fail)
             assert "400" in str(raised.value)
-            if has("error details"):
-                assert raised.value.response.status_code == 400 and "job resolve" in str(raised.value)
+            assert raised.value.response.status_code == 400 and "job resolve" in str(raised.value)
             order.step(lease, "wallet")
             raise Crash
     assert order.effects == ["wallet"] and len(shop.front.writes) == 2
@@ -160,8 +159,9 @@ def test_success_at_a_route_without_a_guard_is_recorded_at_once_and_not_sent_aga
     assert len(upstream.writes) == 1 and order.job["state"] == "finished"
 
 
+@with_reads
 @guard_in_ci
-def test_step_that_reads_or_writes_through_the_sdk_or_is_rerunnable_finishes(has, shop, order):
+def test_step_that_reads_or_writes_through_the_sdk_or_is_rerunnable_finishes(shop, order):
     def interrupted():
         order.write(lease, "reserve")
         raise Crash
@@ -176,8 +176,7 @@ def test_step_that_reads_or_writes_through_the_sdk_or_is_rerunnable_finishes(has
             lease.step("reserve", interrupted)
         lease.step("reserve", lambda: None)
         assert lease.step("compute", lambda: 0, rerunnable=True) == 0
-        if has("reads"):
-            lease.step("read", lambda: lease.send(shop.via, "GET", order.url).close())
+        lease.step("read", lambda: lease.send(shop.via, "GET", order.url).close())
     assert order.effects == ["pay", "reserve"] and order.job["state"] == "finished"
 
 
@@ -204,7 +203,6 @@ def test_redo_warns_only_of_writes_that_are_still_missing(shop, order, driver, k
 
 
 @gateway_only
-@needs("error details")
 def test_advice_for_an_unknown_write_starts_with_what_helps(shop, order):
     def pay():
         with suppress(OutcomeUnknown):
@@ -219,7 +217,6 @@ def test_advice_for_an_unknown_write_starts_with_what_helps(shop, order):
 
 
 @guard_only
-@needs("error details")
 def test_replaced_worker_is_told_to_stop(order):
     first = order.take(attempt=1)
     with order.take(attempt=2), pytest.raises(LeaseLost, match="stop this attempt"):

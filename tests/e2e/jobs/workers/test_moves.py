@@ -17,9 +17,8 @@ from harness import REPOSITORY
 from harness.gateway import DROP, Reply
 
 from .driver import Crash, Driver
-from .marks import guard_only
+from .marks import guard_only, with_reads
 from .order import PythonOrder
-from .sdks import needs
 from .test_approvals import inbox, ship  # noqa: F401
 
 pytestmark = guard_only
@@ -111,7 +110,7 @@ def test_approval_carries_over(service, order, inbox):  # noqa: F811
     assert order.effects == ["ship"] and len(inbox.requests()) == 1 and not service.old.requests
 
 
-@needs("reads")
+@with_reads
 @pytest.mark.matrix
 def test_read_positions_carry_over(service, order):
     position = f"{'a' * 20}.{'0' * 12}1"
@@ -199,11 +198,12 @@ def test_first_write_without_a_response_or_a_record_needs_a_person(service, orde
 
 
 @pytest.mark.matrix
-def test_old_address_gets_no_request(service, order, has):
+@with_reads
+def test_old_address_gets_no_request(service, order):
     old_url = f"{order.url}/ship"
     service.crash_after("pay")
     lease = service.take()
-    for method in ("POST", "GET") if has("reads") else ("POST",):
+    for method in ("POST", "GET"):
         with pytest.raises(StepError, match=f"send it to {service.new.url}"):
             lease.step("ship", lambda method=method: lease.send("guard", method, old_url))
     assert not service.old.requests

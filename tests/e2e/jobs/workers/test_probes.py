@@ -14,7 +14,6 @@ from harness.selection import in_ci
 
 from .driver import Crash
 from .marks import guard_only
-from .sdks import needs
 from .shop import GuardedShop
 
 pytestmark = guard_only
@@ -122,9 +121,9 @@ def test_retry_is_not_sent_to_another_database(order, router, route, is_first_in
     assert sum(router.shipments) == 1
 
 
-def test_route_is_recorded_before_a_worker_can_be_killed(order, router, sdk):
-    # Rust always sends through the caller's client, so it probes with a token only after the write.
-    route, recorded = ROUTES["store" if sdk == "rust" else "token"], []
+def test_route_is_recorded_before_a_worker_can_be_killed(order, router, has):
+    # Through the caller's client, a worker probes with a token only after the write.
+    route, recorded = ROUTES["token" if has("take without a client") else "store"], []
     router.fail_to_ship(lambda: recorded.append(order.job["history"][0].get("route")), *route)
     assert ["ringfence-selects", ""] in recorded[0]["withheld"]
 
@@ -198,7 +197,6 @@ def test_step_can_fail_over_to_another_region_of_the_same_database_only(order, r
     assert router.shipments == (1, 0)
 
 
-@needs("resumed keys")
 def test_resumed_write_that_no_lookup_can_reach_is_repeated_under_its_key(order, router):
     router.faults.append("lost response")
     with pytest.raises(OutcomeUnknown), order.take() as lease:

@@ -134,8 +134,7 @@ def run_job(has, new_order, relay, shop):
         if order.job["state"] != "finished":
             return {"unfinished"}, network.injected
         rows = order.rows
-        ids = {effect: number for effect, number in worker.ids.items() if number or has("resumed responses")}
-        assert all(rows[number].split()[1] == effect for effect, number in ids.items()), seed
+        assert all(rows[number].split()[1] == effect for effect, number in worker.ids.items()), seed
         return violations(rows, worker.people), network.injected
 
     return run

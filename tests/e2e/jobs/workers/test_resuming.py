@@ -16,7 +16,7 @@ from .sdks import needs
 from .shop import INVALID
 
 
-def test_history_settles_each_write(has, shop, order):
+def test_history_settles_each_write(shop, order):
     with suppress(Crash), order.take() as lease:
         assert lease.resume().text == "This job has no recorded writes."
         shop.script_writes(shop.forward, shop.lose_response, shop.forward, DROP)
@@ -33,9 +33,8 @@ def test_history_settles_each_write(has, shop, order):
         assert {each.outcome for each in others} == {"not_done"} and not history.may_be_incomplete
         line = history.text.splitlines()[2]
         assert line.startswith('2. "bob" POST ') and "secret" not in history.text
-        if has("resumed responses"):
-            assert {each.response.json()["id"]: f"comment {each.name}" for each in (ann, bob)} == order.rows
-            assert line.endswith(f"(attempt 1): done; response: {json.dumps(bob.response.text)}")
+        assert {each.response.json()["id"]: f"comment {each.name}" for each in (ann, bob)} == order.rows
+        assert line.endswith(f"(attempt 1): done; response: {json.dumps(bob.response.text)}")
         order.send(lease, "comment?token=secret", "ann", name="ann")
     assert order.effects == ["comment ann", "comment bob", "comment ann"]
 
@@ -69,7 +68,7 @@ def test_key_of_an_earlier_attempt_is_refused(order):
 
 
 @guard_only
-@needs("resumed keys", "AlreadyWritten after resume")
+@needs("resumed keys")
 def test_reworded_write_under_a_used_key_gets_the_first_response(order, lease):
     lease.resume()
     ids = {order.write(lease, "pay", text, headers={"Idempotency-Key": order.name}) for text in "ab"}

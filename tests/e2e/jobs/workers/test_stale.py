@@ -7,7 +7,7 @@ import httpx
 import pytest
 from ringfence import WriteRejected
 
-from .sdks import needs
+from .marks import with_reads
 
 pytestmark = pytest.mark.parametrize("kind", ["guard", "transparent"])
 
@@ -48,17 +48,17 @@ def note(order):
 
 
 @pytest.fixture
-def rejected(has, driver):
+def rejected(driver):
     @contextmanager
     def rejected(advice):
-        with pytest.raises(WriteRejected, match=advice if has("error details") else None):
+        with pytest.raises(WriteRejected, match=advice):
             yield
         assert re.search(advice, driver.log)
 
     return rejected
 
 
-@needs("reads")
+@with_reads
 def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)
@@ -69,7 +69,7 @@ def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     assert note.text == "first+job"
 
 
-@needs("reads")
+@with_reads
 def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note, rejected):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)
@@ -93,9 +93,10 @@ def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note,
 
 @pytest.mark.matrix_except("*-same attempt-guard", "*-next attempt-transparent")
 @pytest.mark.parametrize("retry", ["same attempt", "next attempt"])
-def test_stale_draft_runs_again_if_it_is_declared_safe_to(has, order, note, rejected, retry):
+@with_reads
+def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected, retry):
     with order.take() as lease:
-        lease.step("announce", lambda: note.draft(lease) and None, rerunnable=not has("reads"))
+        lease.step("announce", lambda: note.draft(lease) and None)
         lease.step("draft", note.draft, lease, rerunnable=True)
         note.edit_after(lease)
 
@@ -111,7 +112,7 @@ def test_stale_draft_runs_again_if_it_is_declared_safe_to(has, order, note, reje
     assert note.text == "edited+job"
 
 
-@needs("reads")
+@with_reads
 def test_advice_is_logged_if_the_function_raises(order, note, driver):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)

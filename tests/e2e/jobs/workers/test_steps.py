@@ -10,9 +10,8 @@ from ringfence import LeaseLost, OutcomeUnknown, StepError
 
 from harness.gateway import DROP, Reply
 
-from .driver import Crash
+from .driver import Crash, mistake
 from .marks import guard_in_ci, guard_only
-from .sdks import needs
 from .shop import INVALID
 
 
@@ -132,43 +131,30 @@ def test_result_is_replayed_only_for_the_same_arguments(order, driver):
 
 
 @guard_only
-def test_invalid_name_is_rejected_before_the_function_runs(has, lease):
+def test_invalid_name_is_rejected_before_the_function_runs(lease):
     for name in ("", " ", "a\n", "é" * 129):
         with pytest.raises((StepError, ringfence.InvalidRequest)) as raised:
             lease.step(name, pytest.fail)
-        assert raised.value.code == "invalid_field" or not has("error details")
+        assert raised.value.code == "invalid_field"
     assert lease.step("é" * 128, lambda: 1, rerunnable=True) == 1
 
 
 @guard_only
-@needs("nested step")
-def test_step_cannot_be_nested(order, lease, mistake):
-    with mistake("nested step", "inside"):
+def test_step_cannot_be_nested(order, lease):
+    with mistake("inside"):
         lease.step("outer", order.step, lease, "inner")
     assert order.effects == []
 
 
 @guard_only
-def test_large_or_secret_result_is_rejected_and_the_step_can_run_again(
-    has, tenant, shop, order, lease, mistake
-):
+def test_large_or_secret_result_is_rejected_and_the_step_can_run_again(tenant, shop, order, lease):
     order.step(lease, "ship")
     grant = shop.front.writes[0].headers["Ringfence-Grant"]
-    credentials = [lease.env()["RINGFENCE_TOKEN"], tenant.orchestrator.token] if has("env") else []
+    credentials = [lease.env()["RINGFENCE_TOKEN"], tenant.orchestrator.token]
     for result in ("x" * 32767, {"echo": grant}, *credentials):
-        with mistake("result", "result"):
+        with mistake("result"):
             lease.step("result", lambda result=result: result, rerunnable=True)
     assert len(lease.step("result", lambda: "x" * 32766, rerunnable=True)) == 32766
-
-
-@needs("deferred begin")
-def test_new_step_costs_two_requests(order, relay):
-    for action in ("reserve", "ship"):
-        with suppress(Crash), order.take(url=relay.url) as lease:
-            order.step(lease, action)
-            raise Crash
-    events = [name for each in relay.requests if "/history" in each.path for name in each.json()["event"]]
-    assert events == ["send", "end"] * 2 and order.effects == ["reserve", "ship"]
 
 
 @guard_only
@@ -199,7 +185,7 @@ def test_finish_warns_of_a_step_that_was_left_out(order, driver):
 @guard_only
 @pytest.mark.parametrize("event", ["begin", "send", "end"])
 @pytest.mark.parametrize("side", ["before", "after"])
-def test_failure_of_the_cluster_is_never_taken_for_a_mistake(has, order, relay, event, side):
+def test_failure_of_the_cluster_is_never_taken_for_a_mistake(order, relay, event, side):
     # Only a step that is in the history starts with a request of its own.
     if event == "begin":
         with suppress(ZeroDivisionError), order.take() as lease:
@@ -212,7 +198,7 @@ def test_failure_of_the_cluster_is_never_taken_for_a_mistake(has, order, relay, 
         try:
             order.step(lease, "ship")
         except ringfence.Error as error:
-            assert isinstance(error, OutcomeUnknown) or not has("error details")
+            assert isinstance(error, OutcomeUnknown)
             order.step(lease, "ship")
     with suppress(ringfence.AssignmentFinished), order.take() as lease:
         order.step(lease, "ship")

@@ -15,7 +15,6 @@ from harness.gateway import DROP
 
 from .marks import guard_only
 from .order import Order
-from .sdks import needs
 from .shop import GuardedShop
 
 pytestmark = guard_only
@@ -98,7 +97,6 @@ def test_canceled_job_stops_its_worker_and_the_next(client, order):
         order.take()
 
 
-@needs("assign")
 def test_canceled_job_is_reopened_only_by_redo(client, order, assign):
     client.cancel_assignment(order.assignment)
     with pytest.raises(ringfence.AssignmentCanceled):
@@ -106,7 +104,6 @@ def test_canceled_job_is_reopened_only_by_redo(client, order, assign):
     assert client.get_job(assign(redo=True))["state"] == "reserved"
 
 
-@needs("assign")
 @pytest.mark.parametrize(
     ("redo", "lost"), [(False, []), (True, []), (True, [DROP])], ids=["new", "answered", "resent"]
 )
@@ -124,7 +121,6 @@ def test_waiting_job_can_be_canceled(client, order, assign, relay, pool, redo, l
         waiting.result()
 
 
-@needs("assign")
 def test_redo_waits_for_its_write_set(client, order, assign, relay, pool):
     client.cancel_assignment(order.assignment)
     blocker = client.assign_job(f"before-{order.name}", order.resource)

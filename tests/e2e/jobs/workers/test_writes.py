@@ -12,34 +12,34 @@ from harness.gateway import DROP, Reply
 from harness.ports import reserve_port
 from leases.python_client.support import approve
 
-from .driver import Crash
-from .marks import gateway_only, guard_only
+from .driver import Crash, mistake
+from .marks import gateway_only, guard_only, with_reads
 from .sdks import needs
 from .shop import INVALID
 
 
-def test_only_one_write_of_a_step_is_made(has, order, lease, mistake):
+def test_only_one_write_of_a_step_is_made(order, lease):
     def with_own_key():
         with suppress(StepError):
             order.send(lease, "keyed", headers={"Idempotency-Key": "a-key-of-the-callers-own"})
 
-    with mistake("second write", "give each write"):
+    with mistake("give each write"):
         lease.step("twice", lambda: [order.write(lease, "first") for _ in range(2)])
-    with mistake("own key", "its own key") if has("error details") else pytest.raises(WriteRejected):
+    with mistake("its own key"):
         lease.step("keyed", with_own_key)
     assert order.effects == ["first"]
 
 
 @needs("unnamed write")
-def test_write_needs_a_step_of_its_own_job(shop, new_order, order, lease, mistake):
-    with mistake("unnamed write", r"lease\.step\(.*lease\.resume\(\)"):
+def test_write_needs_a_step_of_its_own_job(shop, new_order, order, lease):
+    with mistake(r"lease\.step\(.*lease\.resume\(\)"):
         order.send(lease, "unnamed")
-    with (other := new_order(shop)).take() as foreign, mistake("unnamed write", "another run"):
+    with (other := new_order(shop)).take() as foreign, mistake("another run"):
         lease.step("foreign", lambda: other.write(foreign, "foreign"))
     assert order.effects == other.effects == []
 
 
-def test_step_finishes_only_if_its_write_is_confirmed(has, shop, order, lease):
+def test_step_finishes_only_if_its_write_is_confirmed(shop, order, lease):
 
     def ignore_errors(text=""):
         with suppress(OutcomeUnknown):
@@ -47,12 +47,11 @@ def test_step_finishes_only_if_its_write_is_confirmed(has, shop, order, lease):
 
     with pytest.raises(WriteRejected) as raised:
         lease.step("ship", ignore_errors, INVALID)
-    if has("error details"):
-        response = raised.value.response
-        assert (response.status_code, response.json()) == (400, {"error": "the text is invalid"})
+    response = raised.value.response
+    assert (response.status_code, response.json()) == (400, {"error": "the text is invalid"})
     for reply in (DROP, Reply(504)):
         shop.front.script(reply)
-        with pytest.raises(OutcomeUnknown if has("error details") else ringfence.Error):
+        with pytest.raises(OutcomeUnknown):
             lease.step("ship", ignore_errors)
     shop.front.script(shop.lose_response)
     lease.step("ship", ignore_errors)
@@ -76,19 +75,18 @@ def test_function_can_correct_and_retry_its_write(shop, order, lease):
 
 
 @pytest.mark.parametrize("has_arrived", [True, False])
-def test_other_write_cannot_stand_in_for_an_unknown_one(has, shop, order, lease, has_arrived):
+def test_other_write_cannot_stand_in_for_an_unknown_one(shop, order, lease, has_arrived):
     def pay():
         shop.front.script(shop.lose_response if has_arrived else DROP)
         with suppress(OutcomeUnknown):
             order.send(lease, "pay")
         order.send(lease, "log")
 
-    with pytest.raises(OutcomeUnknown if has("error details") else ringfence.Error):
+    with pytest.raises(OutcomeUnknown):
         lease.step("pay", pay)
     assert order.effects == ["pay"] * has_arrived
 
 
-@needs("error details")
 def test_retry_can_pass_the_key_of_its_step(shop, order, lease):
     def pay():
         shop.front.script(shop.lose_response)
@@ -98,6 +96,31 @@ def test_retry_can_pass_the_key_of_its_step(shop, order, lease):
         return order.send(lease, "pay", headers=headers).headers["Idempotency-Replayed"]
 
     assert lease.step("pay", pay) == "true" and order.effects == ["pay"]
+
+
+@gateway_only
+def test_step_can_write_elsewhere_after_a_gateway_has_sent_nothing(shop, order, lease):
+    def pay():
+        shop.front.script(Reply(503, {"error": "no_leader"}, {"Ringfence-Error": "no_leader"}))
+        assert order.send(lease, "card").status_code == 503
+        order.write(lease, "wallet")
+
+    lease.step("pay", pay)
+    lease.finish()
+    assert order.effects == ["wallet"]
+
+
+@gateway_only
+def test_gateways_internal_error_lets_no_other_write_stand_in(shop, order, lease):
+    def pay():
+        shop.front.script(Reply(500, {"error": "internal"}, {"Ringfence-Error": "internal"}))
+        assert order.send(lease, "card").status_code == 500
+        with pytest.raises(OutcomeUnknown):
+            order.send(lease, "wallet")
+        order.write(lease, "card")
+
+    lease.step("pay", pay)
+    assert order.effects == ["card"]
 
 
 @guard_only
@@ -126,27 +149,25 @@ def test_write_that_could_not_connect_is_not_done(order, lease):
 
 
 @guard_only
-@needs("reads")
+@with_reads
 def test_reads_and_previews_are_not_recorded(order, lease, upstream):
     lease.send("guard", "GET", upstream.url)
     lease.send("guard", "POST", upstream.url, headers={"Ringfence-Preview": "true"})
     assert len(upstream.requests) == 2 and order.outcomes == []
 
 
-def test_write_stays_in_the_write_set(has, shop, order, lease):
+def test_write_stays_in_the_write_set(shop, order, lease):
     order.url += "-other"
-    with pytest.raises(
-        ringfence.Forbidden if shop.via == "gateway" and has("error details") else WriteRejected
-    ):
+    with pytest.raises(ringfence.Forbidden if shop.via == "gateway" else WriteRejected):
         lease.step("ship", lambda: order.send(lease, "ship").status_code)
     assert shop.rows(f"{order.name}-other") == {}
 
 
-@needs("reads")
+@with_reads
 @gateway_only
 def test_gateway_reads_are_free(shop, order, lease):
     def ask():
-        return lease.send("gateway", "POST", f"{shop.front.url}/model", {}).json()["text"]
+        return lease.send("gateway", "POST", f"{shop.front.url}/model", {}, read=True).json()["text"]
 
     def ask_again():
         shop.front.script(DROP)
@@ -179,17 +200,17 @@ def test_reworded_request_replaces_one_that_awaits_approval(tenant, approver, or
 
 
 @gateway_only
-def test_reworded_request_does_not_replace_one_of_unknown_outcome(has, shop, order, lease):
+def test_reworded_request_does_not_replace_one_of_unknown_outcome(shop, order, lease):
     shop.upstream.script(lambda request: shop.serve(request) and DROP)
     for text in ("first", "second"):
-        with pytest.raises(OutcomeUnknown, match="op resolve" if has("error details") else None):
+        with pytest.raises(OutcomeUnknown, match="op resolve"):
             lease.step("ship", lambda text=text: order.send(lease, "ship", text).status_code)
     assert order.effects == ["ship first"]
 
 
 @guard_only
 @needs("once")
-def test_run_once_call_is_the_one_write_of_its_step(order, mistake):
+def test_run_once_call_is_the_one_write_of_its_step(order):
     def pay():
         return lease.once(order.resource, order.name, lambda: order.write(lease, "pay"), 5)
 
@@ -198,14 +219,14 @@ def test_run_once_call_is_the_one_write_of_its_step(order, mistake):
             lease.once(order.resource, slot, Mock(side_effect=error("declined")), amount)
 
     with suppress(Crash), order.take() as lease:
-        with mistake("unnamed write", r"lease\.step"):
+        with mistake(r"lease\.step"):
             pay()
         with pytest.raises(WriteRejected):
             lease.step("fail", partial(decline, f"other-{order.name}", ringfence.Failed, 5))
         for amount in (5, 500):
             with pytest.raises(WriteRejected):
                 lease.step("pay", partial(decline, order.name, ringfence.NoEffect, amount))
-        with mistake("second write", "already made a write"):
+        with mistake("already made a write"):
             lease.step("pay", lambda: [pay(), order.write(lease, "log")])
         raise Crash
     with order.take() as lease:

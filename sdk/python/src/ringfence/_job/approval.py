@@ -41,11 +41,9 @@ def claim_for(request: Any, response: Any) -> Json | None:
     if field_of(response, "error") != "approval_required" or not field_of(response, "action"):
         return None
 
-    # Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header binds no
-    # approval, or a step that reads again in each attempt would ask twice.
-    version = _ONE_VERSION.fullmatch(str(request.headers.get("If-Match", "")))
-    if version and (guards_own := request.headers.get("Ringfence-If-Version")):
-        version = _ONE_VERSION.fullmatch(str(guards_own))
+    # Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag.
+    condition = request.headers.get("Ringfence-If-Version", request.headers.get("If-Match", ""))
+    version = _ONE_VERSION.fullmatch(str(condition))
 
     claim = {name: field_of(response, name) for name in ("resource", "action", "command")}
     further = {

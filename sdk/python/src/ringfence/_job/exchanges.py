@@ -18,21 +18,21 @@ from .._lease.freeze import replace_grant, wait_while_frozen
 from .._lease.lease import RETRY_S
 from .._lease.step_context import refuse, refuse_unnamed, unnamed
 from .._request.bodies import is_repeatable
+from .._request.evidence import evidence_in
 from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
 from .._request.header_budget import fit_headers
-from .._request.lost_responses import LOST_STATUSES
 from .._request.redirects import trace_of
 from .._request.responses import (
     code_of,
     created_in,
     deciding_response,
-    evidence_in,
     field_of,
     guard_of,
     is_gateway_read,
     is_replay,
     is_success,
 )
+from .._request.verdict import is_lost_status
 from .._transport.operations import find
 from .._transport.session import key_header, new_key
 from .._transport.uninterrupted import uninterrupted
@@ -495,7 +495,7 @@ class StepExchange(_RecordedExchange):
         if is_success(response):
             return False
 
-        if self._resends_left and response.status_code in LOST_STATUSES:
+        if self._resends_left and is_lost_status(response.status_code):
             self._resends_left -= 1
             await self._session.io.sleep(RETRY_S)
         elif await self._is_key_spent(response, kind) and not self._has_new_key:

@@ -72,7 +72,7 @@ class Lookups:
         lookup = json.dumps({"method": method, "keys": keys, "responses": responses})
         deadline = now() + (PATIENCE_S if is_patient else 0)
         response = await self._send_until(deadline, session, url, parts, lookup)
-        if response is None or not _is_lookup(response):
+        if not _is_lookup(response):
             return None
 
         body = response.json()
@@ -114,7 +114,6 @@ class Lookups:
     async def _send_until(
         self, deadline: float, session: Session, url: str, parts: Parts, lookup: str
     ) -> Any:
-        """Return the response, or `None` after a TLS failure, which no retry can fix."""
         while True:
             # A guard accepts no lookup with the grant of a frozen lease.
             if await wait_while_frozen(self._lease, session.blocking):
@@ -124,12 +123,15 @@ class Lookups:
             except Exception as error:
                 if not is_http_error(error):
                     raise
-                if TLS_FAILURE.search(str(error)):
-                    return None
                 # A hook of the caller's client may raise for a status.
                 response = getattr(error, "response", None)
                 # The message can quote the query, and with it a credential.
                 cause = re.sub(r"\?\S+", "", str(error)) or type(error).__name__
+                if TLS_FAILURE.search(cause):
+                    raise Unavailable(
+                        f"failed to look up the job's writes at {url} ({cause}); pass a client with the "
+                        "service's certificates to `take` as `http`"
+                    ) from None
 
             if response is not None:
                 if not _is_temporary(response):
@@ -186,7 +188,9 @@ def _is_lookup(response: Any) -> bool:
 
 def _is_temporary(response: Any) -> bool:
     status = response.status_code
-    if (status >= 500 and status != 501) or status in (408, 429):
+    if _is_lookup(response):
+        return not isinstance(field_of(response, "records"), dict) or field_of(response, "fenced") is None
+    if (status >= 499 and status != 501) or status in (408, 429):
         return True
     return status >= 400 and (
         field_of(response, "error") == "grant_expired" or field_of(response, "retryable") is True

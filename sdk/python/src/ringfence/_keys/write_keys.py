@@ -9,26 +9,21 @@ holds for one with another shard or region, which may or may not lead to the sam
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from enum import Enum, auto
+from typing import Literal
 
 from .._common import fork
+from .._common.log import log
 from .._transport.session import new_key
 from ..errors import InvalidRequest
 from .route import Parts
 
-MAX_UNSETTLED = 1024
+# Limits the memory of a long-lived holder that never retries.
+MAX_UNSETTLED = 10_000
 
-
-class Outcome(Enum):
-    RECORDED = auto()
-    """The target has a result for the key."""
-    CONFLICT = auto()
-    """The key belongs to another write."""
-    REJECTED = auto()
-    """The key is unused."""
-    PENDING = auto()
-    """The write awaits approval, and takes effect only when it is sent again."""
-    UNKNOWN = auto()
+KeyState = Literal["free", "pending", "open"]
+"""The retry keeps a key that is `pending`, whose write has had no effect, or `open`, whose write may have."""
+Earlier = Literal["none", "unseen", "pending", "lost"]
+"""An earlier copy under a write's key. With `unseen`, only the caller's transport can have sent one."""
 
 
 @dataclass(frozen=True)
@@ -51,7 +46,7 @@ class Write:
     key: str
     id: object = field(default_factory=object)
     """Shared with its retries."""
-    is_retry: bool = False
+    earlier: Earlier = "unseen"
     is_lost: Callable[[], bool] = lambda: False
     overwrites: tuple[object, ...] = ()
     """The IDs of lost writes whose effect this one replaces, so that sending them again is a new write."""
@@ -61,8 +56,13 @@ class Write:
     """The number of writes that were sent after its loss, and may have taken effect."""
     is_pending: bool = False
 
+    @property
+    def is_retry(self) -> bool:
+        return self.earlier != "unseen"
+
     def retry(self, identity: Identity) -> "Write":
-        return Write(identity, self.key, self.id, is_retry=True, context=self.context)
+        earlier: Earlier = "pending" if self.is_pending else "lost"
+        return Write(identity, self.key, self.id, earlier, context=self.context)
 
 
 def _ambiguous(earlier: Write, identity: Identity) -> InvalidRequest:
@@ -137,20 +137,27 @@ class WriteKeys:
             earlier = max(writes, key=lambda each: each.is_lost(), default=None)
             return earlier and self._add(earlier.retry(earlier.identity))
 
-    def settle(self, write: Write, outcome: Outcome) -> None:
+    def settle(self, write: Write, state: KeyState, is_done: bool = False) -> None:
         with self._lock:
-            if outcome in (Outcome.UNKNOWN, Outcome.PENDING):
-                write.is_lost, write.is_pending = lambda: True, outcome is Outcome.PENDING
+            if state != "free":
+                write.is_lost, write.is_pending = lambda: True, state == "pending"
                 self._add(write)
                 return
             if not self._unsettled.pop(write.id, None):
                 return
-            if outcome is not Outcome.REJECTED:
+            if is_done:
                 for overwritten in write.overwrites:
                     self._unsettled.pop(overwritten, None)
 
     def _add(self, write: Write) -> Write:
         self._unsettled[write.id] = write
         if len(self._unsettled) > MAX_UNSETTLED:
-            del self._unsettled[next(iter(self._unsettled))]
+            oldest = self._unsettled.pop(next(iter(self._unsettled)))
+            log.warning(
+                "the run has too many writes without an outcome, so it has evicted the key of %s %s, and an "
+                "equal request is now a new write; to retry that one, set Idempotency-Key to %s",
+                oldest.identity.method,
+                oldest.identity.target.partition("?")[0],
+                oldest.key,
+            )
         return write

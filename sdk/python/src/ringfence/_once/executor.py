@@ -16,8 +16,8 @@ from .._lease.run import run_of
 from .._lease.step_context import current_step
 from .._lease.view import LeaseView
 from .._request.attempt import CURRENT, Attempt
+from .._request.evidence import evidence_in
 from .._request.nesting import enclosing
-from .._request.responses import evidence_in
 from .._transport.freeze import is_freeze, is_voided_by_freeze, wait_until_lifted
 from .._transport.session import Call, Session, is_transient, new_key
 from .._transport.uninterrupted import uninterrupted

@@ -12,13 +12,14 @@ from urllib.parse import urlsplit
 from .._common.dual import block
 from .._common.green import has_green_threads
 from .._keys.route import RoutingNames, header_text, headers_of
-from .._keys.write_keys import Identity, Outcome, Write, WriteKeys
+from .._keys.write_keys import Identity, KeyState, Write, WriteKeys
 from .._lease.evidence import Writes, count_write
 from .._lease.lease import LeaseState
 from .._transport.session import key_header, new_key
 from ..errors import AlreadyWritten
 from .attempt import CURRENT
 from .bodies import body_digest
+from .evidence import earlier_copy_of, evidence_in
 from .grants import GrantRenewals
 from .invocation import InvokedWrite
 from .reads import WriteReads
@@ -27,13 +28,10 @@ from .responses import (
     code_of,
     created_in,
     deciding_response,
-    evidence_in,
-    field_of,
     is_gateway_read,
-    is_only_copy_busy,
-    is_replay,
     is_success,
 )
+from .verdict import verdict_of
 
 KEY = "Idempotency-Key"
 READS = ("GET", "HEAD", "OPTIONS")
@@ -41,9 +39,6 @@ READS = ("GET", "HEAD", "OPTIONS")
 CONDITIONS = ("If-Match", "If-None-Match", "Ringfence-If-Version")
 CODED = (409, 410, 422)
 RESENT = (307, 308)
-UNDECIDED = ("operation_in_progress", "outcome_unknown")
-# These can come before the target has looked up the key.
-NOT_ADMITTED = (401, 403, 425, 429)
 
 
 def is_write(request: Any) -> bool:
@@ -57,7 +52,7 @@ def needs_key(request: Any) -> bool:
 def is_inspected(response: Any) -> bool:
     """Return whether an exchange needs the body of a guard's response."""
     is_problem = "problem+json" in response.headers.get("Content-Type", "")
-    return response.status_code in CODED or (is_problem and response.status_code in (412, 428))
+    return response.status_code in CODED or (is_problem and response.status_code in (412, 428, 503))
 
 
 def key_of(request: Any) -> str:
@@ -82,7 +77,7 @@ class Exchange:
         self._routing_names: RoutingNames | None = None
         """Set in a job, whose worker can declare further names."""
         self._write: Write | None = None
-        self._outcome: Outcome | None = None
+        self._key_state: KeyState | None = None
         self._overtakes = False
         self._overtaken: list[Write] = []
         self._counters: tuple[Writes | None, ...] | None = None
@@ -169,6 +164,7 @@ class Exchange:
 
         if self.invoked and KEY in request.headers:
             self.invoked.key = key_of(request)
+            self.invoked.is_lost |= bool(self._write and self._write.earlier == "lost")
         self._overtakes = is_write(request) and not is_immediate_retry
         self._overtake()
 
@@ -194,15 +190,15 @@ class Exchange:
 
     def __exit__(self, *_: object) -> None:
         self._note_flight(lambda: False)
-        if not self._outcome:
-            self._report(Outcome.UNKNOWN)
+        if not self._key_state:
+            self._report("open")
 
     def settle(self, response: Any) -> None:
         self._note_flight(lambda: False)
         # The response to a GET that follows a redirect says nothing about the write.
         if response.request.method == self._method:
             self._settle_invoked(response)
-            is_rejected = _is_rejection(response)
+            is_rejected = response.status_code >= 400 and evidence_in(response) == "rejected"
             if self.rejections is not None and (is_rejected or evidence_in(response) == "spent"):
                 self.rejections.append(response)
                 self._discount()
@@ -212,9 +208,18 @@ class Exchange:
                 self._keys.retract(self._overtaken)
 
         if self._write:
-            self._report(_outcome(response, self._write.is_retry))
-        if self._outcome is Outcome.RECORDED and hasattr(response, "iter_raw") and not response.is_closed:
-            _on_truncation(response, lambda: self._report(Outcome.UNKNOWN))
+            self._settle_key(self._write, response)
+
+    def _settle_key(self, write: Write, response: Any) -> None:
+        earlier = earlier_copy_of(response)
+        verdict = verdict_of(response, write.earlier if earlier == "unseen" else earlier)
+        # The next call of the function decides again, so an equal write is not a retry.
+        is_withdrawn = self.invoked and verdict.is_conflict
+        self._report("free" if is_withdrawn else verdict.key, is_done=verdict.evidence == "done")
+
+        may_have_effect = verdict.key == "free" and verdict.evidence != "rejected"
+        if may_have_effect and hasattr(response, "iter_raw") and not response.is_closed:
+            _on_truncation(response, lambda: self._report("open"))
 
     def _settle_invoked(self, response: Any) -> None:
         if write := self.invoked:
@@ -222,10 +227,10 @@ class Exchange:
             if self._is_gateway and is_gateway_read(response):
                 write.invocation.note_read_by_post(write)
 
-    def _report(self, outcome: Outcome) -> None:
-        self._outcome = outcome
+    def _report(self, state: KeyState, is_done: bool = False) -> None:
+        self._key_state = state
         if self._write:
-            self._keys.settle(self._write, outcome)
+            self._keys.settle(self._write, state, is_done)
 
     def follow_prepared(self, request: Any) -> None:
         """Add the key to a request of requests. `settle_prepared` must be its last response hook."""
@@ -358,34 +363,3 @@ def identity_of(request: Any, names: RoutingNames | None) -> Identity:
     )
     tenant = tuple(part for part in parts if part.is_tenant)
     return Identity(request.method, target, content, attempt.key if attempt else "", tenant, route=parts)
-
-
-def _is_rejection(response: Any) -> bool:
-    if is_only_copy_busy(response):
-        return True
-    is_rejected = 400 <= response.status_code < 500 and evidence_in(response) == "rejected"
-    # An SSH command that has failed may have done part of its work.
-    return is_rejected and field_of(response, "exit_status") is None
-
-
-def _outcome(response: Any, is_retry: bool) -> Outcome:
-    status, state, code = response.status_code, response.headers.get("Ringfence-State"), _code(response)
-    if code == "approval_pending":
-        return Outcome.PENDING
-    if state == "unknown" or code in UNDECIDED:
-        return Outcome.UNKNOWN
-    if code == "fingerprint_conflict":
-        return Outcome.CONFLICT
-    if state in ("succeeded", "failed") or code == "key_retired" or is_replay(response):
-        return Outcome.RECORDED
-    if is_only_copy_busy(response) and not is_retry:
-        return Outcome.REJECTED
-    if status >= 500 or status in (408, *RESENT) or (is_retry and status in NOT_ADMITTED):
-        return Outcome.UNKNOWN
-    return Outcome.RECORDED if status < 400 else Outcome.REJECTED
-
-
-def _code(response: Any) -> object:
-    if response.status_code not in CODED or "Ringfence-Error" in response.headers:
-        return response.headers.get("Ringfence-Error")
-    return field_of(response, "error")

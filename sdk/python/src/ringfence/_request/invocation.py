@@ -14,7 +14,8 @@ from ..errors import Error, OutcomeUnknown
 from .invocation_reads import Draft, Finality, InvocationReads
 from .relay import tick
 from .remembered import Reader
-from .responses import code_of, evidence_in
+from .responses import code_of
+from .verdict import Verdict, verdict_of
 
 CALL = "Ringfence-Call"
 THREAD_ADVICE = (
@@ -49,22 +50,22 @@ class InvokedWrite:
         return self.is_sent and (response is None or code_of(response) == "operation_in_progress")
 
     @property
+    def verdict(self) -> Verdict:
+        if self.response is None:
+            return Verdict("unknown", "open", binds_key=self.is_lost)
+        return verdict_of(self.response, "lost" if self.is_lost else "none")
+
+    @property
     def is_stale(self) -> bool:
-        if self.response is None or self.response.headers.get("Ringfence-State") == "unknown":
-            return False
-        # An upstream that checks the version itself has its own format of errors.
-        is_by_upstream = self.is_gateway and self.response.status_code == 412
-        return is_by_upstream or code_of(self.response) == "stale_version"
+        return self.is_conflict and code_of(self.response) != "busy"
 
     @property
     def is_rejected(self) -> bool:
-        return self.is_stale or (
-            self.response is not None and evidence_in(self.response) in ("rejected", "spent")
-        )
+        return self.verdict.evidence in ("rejected", "spent")
 
     @property
     def is_conflict(self) -> bool:
-        return self.is_stale or (self.is_rejected and code_of(self.response) == "busy")
+        return self.verdict.is_conflict
 
     def unknown(self) -> OutcomeUnknown:
         if step := current_step():
@@ -125,8 +126,11 @@ class Invocation:
         A 412 shows that no copy has committed. But a handler that chooses its rows, such as the next free
         seat, can choose others for a copy that is still on its way. Under one key, only one takes effect.
         """
-        lost = (each for each in self.writes if each.is_lost)
-        return self.lost or next(lost, None)
+        lost = self.lost
+        for write in self.writes:
+            verdict = write.verdict
+            lost = None if verdict.is_stored else lost or (write if verdict.binds_key else None)
+        return lost
 
     def note_read_by_post(self, write: InvokedWrite | None) -> None:
         with self._lock:

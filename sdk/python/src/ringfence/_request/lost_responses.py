@@ -17,18 +17,17 @@ from .._lease.freeze import wait_while_frozen
 from .._values.hints import lineage
 from .backoff import backoff_s, pause
 from .bodies import is_repeatable
-from .exchange import KEY, NOT_ADMITTED, Exchange, exchange_of, key_of
+from .evidence import note_earlier_copy
+from .exchange import KEY, Exchange, exchange_of, key_of
 from .grants import GRANT, may_need_renewal, renew_grant
 from .invocation import InvokedWrite, refuse_late_write
 from .redirects import trace_of
-from .responses import code_of, is_gateway_read, is_http_error, note_earlier_copy
+from .responses import code_of, is_gateway_read, is_http_error
+from .verdict import verdict_of
 
 MAX_RESENDS = 8
 _MIN_PAUSE_S = 0.1
 _EXTENSION = "ringfence_invoked"
-# A proxy gives these in place of a response that it has lost.
-LOST_STATUSES = (502, 503, 504)
-_OWN_HEADERS = ("Ringfence-Outcome", "Ringfence-Operation", "Ringfence-Error")
 _NOT_CONNECTED = (".ConnectError", ".ConnectTimeout", ".PoolTimeout", ".ConnectTimeoutError")
 
 
@@ -127,21 +126,9 @@ async def _prepare_resend(
 
 
 def _is_inconclusive(response: Any, write: InvokedWrite, waits_itself: bool) -> bool:
-    status, code = response.status_code, code_of(response)
-    if code == "operation_in_progress":
-        return not waits_itself
-    if (state := response.headers.get("Ringfence-State")) == "failed":
+    if waits_itself and code_of(response) == "operation_in_progress":
         return False
-    # A gateway has lost a guard's response, and its own resend has proved nothing.
-    if (code, state) == ("busy", "unknown"):
-        return True
-    is_bare = code not in ("busy", "outcome_unknown") and not any(
-        map(response.headers.__contains__, _OWN_HEADERS)
-    )
-    if status in LOST_STATUSES and is_bare:
-        return True
-    # These can come before the target has looked up the key, so they say nothing about an earlier copy.
-    return write.is_lost and (code == "busy" or status in NOT_ADMITTED)
+    return verdict_of(response, "lost" if write.is_lost else "none").needs_resend
 
 
 def _sends_of(request: Any) -> int:

@@ -14,16 +14,8 @@ from .._transport.session import Call, route
 from ..errors import Error
 from .exchange import CODED
 from .nesting import is_blocked_by_caller
+from .verdict import is_waitable
 
-# The gateway's own errors that a later resend under the same key can clear.
-WAITABLE = (
-    "approval_pending",
-    "approval_required",
-    "operation_in_progress",
-    "write_set_conflict",
-    "no_leader",
-    "overloaded",
-)
 MIN_PAUSE_S = 0.5
 POLL_S = 1.0
 # httpx counts resends and probes as redirects, of which it allows 20.
@@ -44,7 +36,7 @@ class Resends:
 
     def needs_body(self, response: Any) -> bool:
         """Return whether to read this response before passing it to `prepare`."""
-        return response.status_code in CODED or _is_waitable(response)
+        return response.status_code in CODED or is_waitable(response)
 
     def prepare(self, response: Any) -> bool:
         """Wait until the request can be resent. Return `False` if the response is final."""
@@ -66,7 +58,7 @@ class Resends:
         return True
 
     def _may_wait(self, response: Any) -> bool:
-        if not _is_waitable(response) or is_blocked_by_caller(response):
+        if not is_waitable(response) or is_blocked_by_caller(response):
             return False
         return self._count < MAX_RESENDS and now() < self._deadline
 
@@ -97,10 +89,6 @@ class Resends:
             if error.status is None:
                 self._session.nodes.avoid(node)
             return False
-
-
-def _is_waitable(response: Any) -> bool:
-    return response.headers.get("Ringfence-Error") in WAITABLE
 
 
 def _operation_of(response: Any) -> tuple[str, str] | None:

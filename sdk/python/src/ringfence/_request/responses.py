@@ -1,17 +1,14 @@
-"""Reads from a response of httpx, httpx2 or requests whether its write took effect."""
+"""Reads the headers and the error of a response of httpx, httpx2 or requests."""
 
 import json
 import re
-from typing import Any, Literal
+from typing import Any
 
 from .._values.hints import lineage
 from .actions import CUT, parse_changed
-from .redirects import hops_of, trace_of
+from .redirects import hops_of
 
 READ_POSITION = "Ringfence-Read-Position"
-# These errors describe the earlier request that has the key.
-_ABOUT_KEY = ("fingerprint_conflict", "key_retired", "answer_too_large")
-_EARLIER_COPY = "_ringfence_has_earlier_copy"
 
 
 def field_of(response: Any, name: str) -> object:
@@ -91,50 +88,3 @@ def deciding_response(request: Any, response: Any) -> Any:
     """Return the response to the write itself, rather than to a GET with which httpx followed a redirect."""
     writes = [hop for hop in hops_of(request, response) if hop.request.method == request.method]
     return next(filter(is_success, writes), writes[-1] if writes else response)
-
-
-def evidence_in(response: Any) -> Literal["done", "rejected", "spent"] | None:
-    """Return whether a write is `done` or `rejected` or its key is `spent`, or `None` if that is unknown."""
-    if is_success(response):
-        return "done"
-    status, state = response.status_code, response.headers.get("Ringfence-State")
-    code = response.headers.get("Ringfence-Error") or field_of(response, "error")
-    if code in _ABOUT_KEY:
-        state = state or field_of(response, "state")
-        if state in (None, "running", "unknown"):
-            return None
-        return "done" if state == "succeeded" else "spent"
-    if state == "failed":
-        return "rejected"
-    if state == "unknown" or code in ("operation_in_progress", "outcome_unknown"):
-        return None
-
-    if is_only_copy_busy(response):
-        return "rejected"
-    # A proxy can give up on a request that is still executing, and a form redirects after its success.
-    if status in (302, 303, 408) or status >= 499 or _was_resent(response):
-        return None
-    return "rejected"
-
-
-def note_earlier_copy(response: Any, has_earlier_copy: bool) -> None:
-    """Mark a response whose request the SDK has followed through every send."""
-    setattr(response, _EARLIER_COPY, has_earlier_copy)
-
-
-def is_only_copy_busy(response: Any) -> bool:
-    """Return whether `busy` proves that a write had no effect, because it is known to have no other copy."""
-    is_only_copy = getattr(response, _EARLIER_COPY, None) is False
-    return (
-        is_only_copy and code_of(response) == "busy" and response.headers.get("Ringfence-State") != "unknown"
-    )
-
-
-def _was_resent(response: Any) -> bool:
-    """Return whether the transport has sent an earlier copy, about which a rejection says nothing."""
-    if hasattr(response, _EARLIER_COPY):
-        return bool(getattr(response, _EARLIER_COPY))
-    if trace := trace_of(response.request):
-        return trace.sends > len(response.history) + 1
-    retries = getattr(getattr(response, "raw", None), "retries", None)
-    return bool(retries and retries.history)

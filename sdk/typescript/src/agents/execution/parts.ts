@@ -62,7 +62,7 @@ export class Parts {
   #check(outer: StepCall, { step, undoes, rerunnable }: Begin): void {
     const refuse = (problem: string) =>
       new StepError(
-        "invalid_transition",
+        "invalid_step",
         `the step "${step}" of "${this.writing.tool}" cannot run, because ${problem}`,
       );
     if (this.call.unguarded) throw refuse("the tool is not in `guarded`; list it there");

@@ -120,7 +120,7 @@ export class Rule {
 
     if (this.#worker.finishRefusal)
       throw new StepError(
-        "invalid_transition",
+        "invalid_step",
         "the lease already has an AgentJob; use that one for all agents of the job",
       );
     this.#worker.finishRefusal =
@@ -160,7 +160,7 @@ export class Rule {
       this.check();
       if (parent && !this.#delegates.has(parent.call.tool))
         throw new StepError(
-          "invalid_transition",
+          "invalid_step",
           `the tool "${parent.call.tool}" runs an agent; list it in \`delegates\``,
         );
 
@@ -366,7 +366,7 @@ export class Rule {
   #checkWrapped(bypassed: string[]): void {
     const stop = (problem: string) =>
       (this.#fatal ??= new StepError(
-        "invalid_transition",
+        "invalid_step",
         `${problem}; give the agent the wrapped tools, and check that no helper rebuilds them`,
       ));
     if (this.#worker.hasStrayWrite)

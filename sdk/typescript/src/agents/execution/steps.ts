@@ -297,10 +297,7 @@ export class Steps {
 
   async stored({ step, entry }: CallRecord): Promise<Stored> {
     const refuse = () => {
-      throw new StepError(
-        "invalid_transition",
-        `the finished step "${step}" was not replayed; retry the job`,
-      );
+      throw new StepError("invalid_step", `the finished step "${step}" was not replayed; retry the job`);
     };
     const begin = { step, arguments: entry.arguments!, tool: entry.tool! };
     return parseStored((await this.worker.callStep(begin, refuse, { encode: refuse }))!.text);

@@ -8,10 +8,10 @@ use http::{HeaderName, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy, rt::TokioExecutor};
 use ringfence_client::{
-    Client, Error, SendError,
-    job::{JobError, JobWrite, StrictJob, describe},
+    Client, Error, ErrorKind, SendError,
+    job::{JobError, JobWrite, StrictJob, describe_with_responses},
 };
-use ringfence_protocol::{ErrorCode, Reason, RunId, api::HistoryOutcome};
+use ringfence_protocol::ErrorCode;
 use serde_json::{Value, from_value, json};
 use std::{
     cell::RefCell,
@@ -33,7 +33,6 @@ impl Failure {
 
 fn class_of(problem: &Value) -> &'static str {
     match (text(&problem["error"]), text(&problem["field"])) {
-        ("outcome_unknown", _) => "OutcomeUnknown",
         ("limit_exceeded", _) => "Error",
         (_, "redo") => "WriteLost",
         (_, "paused") => "AssignmentPaused",
@@ -42,7 +41,7 @@ fn class_of(problem: &Value) -> &'static str {
         ("assignment_expired", _) => "AssignmentExpired",
         ("assignment_finished", _) => "AssignmentFinished",
         ("write_set_conflict", _) => "Conflict",
-        ("forbidden", _) => "Forbidden",
+        _ if problem["category"] == "forbidden" => "Forbidden",
         ("run_ended" | "credential_revoked", _) => "LeaseLost",
         _ => "Error",
     }
@@ -51,8 +50,13 @@ fn class_of(problem: &Value) -> &'static str {
 impl From<JobError> for Failure {
     fn from(error: JobError) -> Self {
         let (class, code, response) = match &error {
-            JobError::Cluster(Error::Invalid(_)) => ("StepError", None, None),
-            JobError::Cluster(error) => (class_of(&json!(error.problem())), error.code(), None),
+            JobError::Cluster(Error::Invalid(_)) => ("StepError", Some("invalid_step"), None),
+            JobError::Cluster(error) if error.kind() == ErrorKind::OutcomeUnknown => {
+                ("OutcomeUnknown", None, None)
+            }
+            JobError::Cluster(error) => {
+                (class_of(&json!(error.problem())), error.code().map(ErrorCode::as_str), None)
+            }
             JobError::Lost(_) => ("LeaseLost", None, None),
             JobError::ApprovalPending(_) => ("ApprovalPending", None, None),
             JobError::ApprovalDenied(_) => ("ApprovalDenied", None, None),
@@ -147,15 +151,41 @@ async fn write(write: &mut JobWrite<'_>, command: &Value) -> Result<Value, Failu
 fn describe_result(result: Result<Response<Bytes>, JobError>) -> Result<Value, Failure> {
     match result {
         Ok(response) => Ok(describe_response(&response)),
-        Err(JobError::Status(response)) => Ok(describe_response(&response)),
+        Err(JobError::Status(response)) => {
+            // The other SDKs raise the cluster's refusal of a gateway write, because they return any other status.
+            let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+            if response.headers().contains_key("ringfence-error") && problem["field"] == "write_set" {
+                return Err(Failure::new(class_of(&problem), text(&problem["detail"])));
+            }
+            Ok(describe_response(&response))
+        }
         Err(JobError::Send(error)) => Err(Failure::new("OutcomeUnknown", &error.to_string())),
         Err(error) => Err(error.into()),
     }
 }
 
+async fn assign(command: &Value) -> Result<Value, Failure> {
+    let client = Client::new([text(&command["url"])], text(&command["token"])).expect("a client");
+    let write_set = json!([{"scope": command["scope"], "mode": "exclusive"}]);
+    let request = json!({"job": command["job"], "write_set": write_set, "redo": command["redo"], "wait_ms": command["wait_ms"]});
+    let assigned = client.assign_job(&from_value(request).expect("an assignment")).await;
+    Ok(json!(assigned.map_err(JobError::from)?.body.id))
+}
+
+async fn resume(job: &StrictJob) -> Result<Value, Failure> {
+    let resumed = job.resume().await?;
+    let (job, responses) = (&resumed.job, resumed.responses().await?);
+    let writes = job.history.iter().filter(|entry| entry.target.is_some()).map(|entry| {
+        let response = responses.get(&entry.number).map(describe_response);
+        json!({"name": entry.name, "outcome": entry.outcome, "response": response})
+    });
+    let (text, writes) = (describe_with_responses(job, &responses), writes.collect::<Vec<_>>());
+    Ok(json!({"text": text, "may_be_incomplete": job.may_be_incomplete, "writes": writes}))
+}
+
 #[derive(Default)]
 struct Driver {
-    workers: RefCell<BTreeMap<String, Rc<(RunId, StrictJob)>>>,
+    workers: RefCell<BTreeMap<String, Rc<StrictJob>>>,
     /// The URL and token of the latest `take`, and its client.
     client: RefCell<Option<([String; 2], Client)>>,
 }
@@ -167,6 +197,7 @@ impl Driver {
             let result = match text(&command["do"]) {
                 "return" => return Ok(command["value"].clone()),
                 "raise" => break,
+                "assign" => Box::pin(assign(&command)).await,
                 "cancel" => Box::pin(self.cancel(&command)).await,
                 "take" if command["remembers_reads"] == true => {
                     Box::pin(rust_http::attempt(self.client_for(&command), &command)).await
@@ -183,12 +214,16 @@ impl Driver {
     async fn cancel(&self, command: &Value) -> Result<Value, Failure> {
         let (_, client) = self.client.borrow().clone().expect("an earlier take");
         let id = text(&command["assignment"]).parse().expect("an assignment");
-        match client.api().end_run(id, Reason::shortened("canceled"), None).await {
-            Err(error) if error.code() != Some(ErrorCode::InvalidTransition) => {
-                Err(JobError::from(error).into())
-            }
-            Ok(_) | Err(_) => Ok(Value::Null),
+        let canceled = match command["only_this_id"].as_bool() {
+            Some(only_this_id) => client.cancel_job_with(id, only_this_id).await,
+            None => client.cancel_job(id).await,
+        };
+        match canceled {
+            // The other SDKs log this refusal.
+            Err(error) if error.code() == Some(ErrorCode::InvalidTransition) => tracing::warn!("{error}"),
+            result => drop(result.map_err(JobError::from)?),
         }
+        Ok(Value::Null)
     }
 
     /// Reuses the client, which retains its failed takes. Beside another worker, `settled` would wait for that one.
@@ -227,14 +262,14 @@ impl Driver {
 
         let job = taken?;
         let attempt = json!(job.lease().attempt());
-        self.workers.borrow_mut().insert(command["worker"].to_string(), Rc::new((id, job)));
+        self.workers.borrow_mut().insert(command["worker"].to_string(), Rc::new(job));
         Ok(attempt)
     }
 
     async fn end(&self, command: &Value) -> Result<Value, Failure> {
         let worker =
             self.workers.borrow_mut().remove(&command["worker"].to_string()).and_then(Rc::into_inner);
-        let (_, job) = worker.ok_or_else(|| Failure::new("StepError", "a step is still running"))?;
+        let job = worker.ok_or_else(|| Failure::new("StepError", "a step is still running"))?;
         let client = job.lease().client().clone();
 
         let result = match text(&command["do"]) {
@@ -251,49 +286,30 @@ impl Driver {
 
     async fn execute(&self, write: Option<&mut JobWrite<'_>>, command: &Value) -> Result<Value, Failure> {
         let worker = self.workers.borrow().get(&command["worker"].to_string()).cloned();
-        let (id, job) = &*worker.ok_or_else(|| Failure::new("LeaseLost", "the attempt has ended"))?;
+        let job = &*worker.ok_or_else(|| Failure::new("LeaseLost", "the attempt has ended"))?;
 
         match text(&command["do"]) {
-            "step" => self.step(*id, job, command).await,
+            "step" => self.step(job, command).await,
             "send" => send(job, write, command).await,
-            "resume" => {
-                let job = job.resume().await?.job;
-                let writes: Vec<_> = job.history.iter().filter(|entry| entry.target.is_some()).collect();
-                Ok(
-                    json!({"text": describe(&job), "may_be_incomplete": job.may_be_incomplete, "writes": writes}),
-                )
-            }
+            "resume" => resume(job).await,
+            "env" => Ok(job.env().await?.into_iter().collect()),
             other => Err(Failure::new("Unsupported", other)),
         }
     }
 
-    async fn step(&self, id: RunId, job: &StrictJob, command: &Value) -> Result<Value, Failure> {
+    async fn step(&self, job: &StrictJob, command: &Value) -> Result<Value, Failure> {
         let (name, arguments) = (text(&command["name"]), &command["arguments"]);
         let function = async |write: &mut JobWrite<'_>| {
             reply(&json!({"running": true}));
             self.serve(Some(write)).await
         };
-        let mut result = match command["undoes"].as_str() {
+        match command["undoes"].as_str() {
             Some(original) => {
                 job.undo(name, original, arguments, function).await.map(Option::unwrap_or_default)
             }
             None if command["rerunnable"] == true => job.rerunnable_step(name, arguments, function).await,
             None => job.step(name, arguments, function).await,
-        };
-
-        // `JobError::Unconfirmed` stands for two classes of the other SDKs.
-        if let Err(Failure(error)) = &mut result
-            && error["error"] == "WriteRejected"
-        {
-            let history = job.lease().client().job(id).await.map_err(JobError::from)?.body.history;
-            if history
-                .iter()
-                .any(|entry| json!(entry.name) == name && entry.outcome == HistoryOutcome::Unknown)
-            {
-                error["error"] = "OutcomeUnknown".into();
-            }
         }
-        result
     }
 }
 

@@ -5,7 +5,7 @@ use http::{Request, Response};
 use ringfence_client::{
     Client, Http,
     job::{Job, JobError, JobWrite},
-    reqwest,
+    reqwest, reqwest_middleware,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -23,6 +23,9 @@ pub(crate) async fn attempt(client: Client, take: &Value) -> Result<Value, Failu
     }
     if let Some(names) = take["routing"].as_array() {
         worker = worker.routing(&names.iter().map(text).collect::<Vec<_>>());
+    }
+    for (old, new) in take["moved"].as_object().into_iter().flatten() {
+        worker = worker.moved(old, text(new));
     }
 
     let result = async {
@@ -99,5 +102,8 @@ async fn read(http: &mut Http, token: &str, command: &Value) -> Result<Value, Fa
         *whole.body_mut() = response.bytes().await?;
         anyhow::Ok(describe_response(&whole))
     };
-    whole.await.map_err(|error| Failure::new("Unavailable", &format!("{error:#}")))
+    whole.await.map_err(|error| {
+        let is_refused = matches!(error.downcast_ref(), Some(reqwest_middleware::Error::Middleware(_)));
+        Failure::new(if is_refused { "StepError" } else { "OutcomeUnknown" }, &format!("{error:#}"))
+    })
 }
