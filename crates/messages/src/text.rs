@@ -390,13 +390,13 @@ fn of_change(change: &UnseenChange, relation: &str) -> String {
 }
 
 /// The other edit may forbid this one, so no advice says to make the same change again.
-const DECIDE: &str = "decide whether the change is still right";
-const REREAD: &str = "read it again, and decide whether the change is still right";
+const DECIDE: &str = "decide again";
+const REREAD: &str = "read it again and decide again";
 
 fn reread(change: &UnseenChange) -> String {
     match &change.tools[..] {
         [] => REREAD.into(),
-        tools => format!("call `{}` again, and {DECIDE}", tools.join("` and `")),
+        tools => format!("call `{}` again and {DECIDE}", tools.join("` and `")),
     }
 }
 
@@ -475,7 +475,7 @@ fn of_write(refusal: &WriteRefusal) -> String {
             format!("{}; {REREAD}. {}", of_unseen(change), advise_on_noise(change))
         }
         WriteCause::NeverRead(change, run) => format!(
-            "{}; read it, and {DECIDE}. If you mean to overwrite it unread, run `ringfence run accept {resource} --run {run}`",
+            "{}; read it and {DECIDE}. If you mean to overwrite it unread, run `ringfence run accept {resource} --run {run}`",
             of_unseen(change)
         ),
         WriteCause::OwnChange(Change { operation, at, .. }) => format!(

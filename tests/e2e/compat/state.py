@@ -13,8 +13,8 @@ VOLATILE = {"expires_in_ms", "expires_at", "waited_ms", "grant", "statement"}
 # The state has the cause, from which the API words this `detail` or `reason` for each response.
 REWORDED = {
     "another copy may still land,": "the upstream may still apply it,",
-    "before writing it": "before writing it, and decide whether the change is still right",
-    " again and redo the change": " again, and decide whether the change is still right",
+    "before writing it": "before writing it, and decide again",
+    " again and redo the change": " again and decide again",
 }
 # Release 0.2.0 did not know this credential, which the API hides in each response.
 NOW_HIDDEN = ("github_token=b", "github_token=(hidden)")

@@ -32,7 +32,7 @@ const ADVICE: &[(&[ErrorCode], &str)] = {
             "check the target, and record the outcome with `ringfence op resolve`; do not run the operation again",
         ),
         (&[E::RevisionCompacted], "run the command again without --after"),
-        (&[E::StaleVersion], "read the current version, and decide whether the change is still right"),
+        (&[E::StaleVersion], "read the current version, and decide again"),
         (&[E::BodyTooLarge], "make the input smaller, or split it"),
         (&[E::RateLimited, E::Overloaded, E::NoLeader], "retry the command later"),
         (&[E::LimitExceeded], "release what is no longer used, or ask for less"),
