@@ -78,6 +78,13 @@ def test_a_client_finishes_in_many_histories(testbed: Testbed, subject: Subject)
     check(testbed, subject, range(FIRST_SEED, END_SEED))
 
 
+def test_a_draft_of_another_ticket_does_not_excuse_an_old_body_at_the_gateway(testbed: Testbed) -> None:
+    subject = Subject("python", "loop", "job", "gateway")
+    subject.play(history := History(testbed, 0, [], ["draft", "blind retry"], subject.via))
+    draft, retry = history.tasks.known[:2]
+    assert (draft.kind, retry.kind) == ("draft", "blind retry") and draft.ticket != retry.ticket
+
+
 @pytest.mark.parametrize("style", first_in_ci("call", "loop"))
 def test_the_gateway_recovers_from_losses_behind_it(testbed: Testbed, style: str) -> None:
     subject = Subject("python", style, "job", "upstream")

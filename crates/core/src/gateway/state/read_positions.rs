@@ -140,6 +140,10 @@ impl Positions {
         self.direct.iter().find(|read| read.resource == resource)
     }
 
+    pub(crate) fn has_direct_read(&self, resource: &str) -> bool {
+        self.direct_read(resource).is_some()
+    }
+
     /// Adds later reads of the same reader.
     fn extend(&mut self, later: &Self, database_of: DatabaseOf) {
         later.oldest.iter().for_each(|position| self.add_position(position, database_of));

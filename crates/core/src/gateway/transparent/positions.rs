@@ -125,9 +125,11 @@ impl State {
     pub(super) fn first_positions_of_body(&self, run: RunId, write: &GatewayWrite) -> Option<&Positions> {
         let body = (Digest::of(&write.positions_of.as_deref()?), write.check.as_ref()?.body()?);
         let first = self.gateway.rejected_body(run, &write.claim.resource, body)?;
+        // A draft binds the write only if it has read the resource. Otherwise a later read would excuse the old body.
+        let is_bound = |draft: &Positions| draft.has_direct_read(write.claim.resource.as_str());
         let has_decided_again = write.invocation.is_some()
             || self.has_conversations(run)
-            || !self.positions_of_drafts(run, write).is_empty();
+            || self.positions_of_drafts(run, write).iter().any(is_bound);
         (!has_decided_again).then_some(first)
     }
 
