@@ -5,6 +5,7 @@ from typing import cast
 import pytest
 
 from ringfence._common.dual import block
+from ringfence._transport.deadline import Deadline
 from ringfence._transport.http import Origin, Response, encode_request
 from ringfence._transport.sockets import Socket
 
@@ -18,13 +19,13 @@ class Pieces:
     def __init__(self, data: bytes, size: int) -> None:
         self._pieces = (data[start : start + size] for start in range(0, len(data), size))
 
-    async def receive(self, timeout_s: float) -> bytes:
+    async def receive(self, deadline: Deadline) -> bytes:
         return next(self._pieces, b"")
 
 
 def read(data: bytes, size: int = 1 << 20, method: str = "GET") -> tuple[int, bytes, bool]:
-    response = Response(cast(Socket, Pieces(data, size)), 1)
-    block(response.read_head(method))
+    response = Response(cast(Socket, Pieces(data, size)), method, Deadline(1, 1))
+    block(response.read_head())
     return response.status, block(response.read_body()), response.is_reusable
 
 
@@ -33,7 +34,6 @@ def read(data: bytes, size: int = 1 << 20, method: str = "GET") -> tuple[int, by
     [
         (SIZED, (200, b"hello", True)),
         (CHUNKS, (200, b"hello", True)),
-        (CHUNKS.replace(OK, OK + b"Content-Length: 1\r\n"), (200, b"hello", True)),
         (SIZED.replace(OK, OK + b"X-Content-Length: 1\r\nX: connection: close\r\n"), (200, b"hello", True)),
         (b"HTTP/1.1 100 Continue\r\n\r\n" + SIZED, (200, b"hello", True)),
         (b"HTTP/1.1 204\r\n\r\n", (204, b"", True)),
@@ -47,13 +47,23 @@ def test_response_in_pieces_of_any_size(data, expected):
 
 
 def test_response_to_head_has_no_body():
-    assert read(SIZED.removesuffix(b"hello"), method="HEAD") == (200, b"", True)
-    assert read(CHUNKED, method="HEAD") == (200, b"", True)
+    assert read(SIZED.removesuffix(b"hello"), method="HEAD") == (200, b"", False)
+    assert read(CHUNKED, method="HEAD") == (200, b"", False)
 
 
 @pytest.mark.parametrize("data", [SIZED, CHUNKS])
-def test_surplus_bytes_are_not_left_for_the_next_request(data):
-    assert read(data + SIZED) == (200, b"hello", False)
+@pytest.mark.parametrize("surplus", [SIZED.replace(b"200", b"500"), b"H", b"?"])
+def test_surplus_bytes_are_not_left_for_the_next_request(data, surplus):
+    assert read(data + surplus) == (200, b"hello", False)
+
+
+def test_interrupt_during_parsing_reaches_the_caller(monkeypatch):
+    def interrupt(_: Response) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Response, "on_headers_complete", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        read(SIZED)
 
 
 @pytest.mark.parametrize("data", [SIZED, CHUNKS])
@@ -70,7 +80,8 @@ def test_truncated_response_is_rejected(data):
         b"HTTP/1.1 2000 OK\r\n\r\n",
         OK + b"Content-Length: -1\r\n\r\n",
         OK + b"Content-Length: 0\r\nContent-Length: 1\r\n\r\na",
-        OK + b"Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
+        CHUNKS.replace(OK, OK + b"Content-Length: 1\r\n"),
+        b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: h2c\r\n\r\n",
         CHUNKED + b"0x1\r\na\r\n0\r\n\r\n",
         CHUNKED + b"1\r\nab\r\n0\r\n\r\n",
         pytest.param(OK + b"a" * (200 << 10), id="endless head"),
@@ -93,4 +104,6 @@ def test_request_names_its_host_and_escapes_its_path(url, path, address, head):
     origin = Origin.parse(url)
     assert (origin.host, origin.port) == address
     request = encode_request(origin, "POST", path, {"a": "b"}, b"")
-    assert request.decode() == f"POST {head}\r\na: b\r\ncontent-length: 0\r\n\r\n"
+    assert (
+        request.decode() == f"POST {head}\r\naccept-encoding: identity\r\na: b\r\ncontent-length: 0\r\n\r\n"
+    )

@@ -19,7 +19,7 @@ CASES = {*TABLE["guarantees"].values(), *TABLE["races"].values(), *ADAPTERS.valu
 NOT_ADAPTERS = {
     # Libraries that the Python SDK uses itself, or that belong to a listed framework.
     *("agents", "anyio", "asgiref", "cryptography", "langchain_core", "pydantic", "pydantic_core", "pytest"),
-    *("rfc8785", "ringfence", "typing_extensions", "werkzeug"),
+    *("httptools", "httpx_sse", "rfc8785", "ringfence", "typing_extensions", "werkzeug"),
     # Modules of the TypeScript SDK.
     *(".", "guard", "package.json", "testing"),
     # Features of the Rust guard.

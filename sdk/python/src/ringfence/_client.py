@@ -301,6 +301,9 @@ class Client(BaseClient[Run, TakenLease], BlockingApi):
     Creating it opens no connection. It ignores proxy variables, and logs to the logger `ringfence`.
     Durations are seconds or `timedelta`.
 
+    Runs and jobs share the client's threads and its stream of revocations. Up to 64 calls are in flight for
+    each event loop, and as many for threads. Further calls wait, within `timeout`. Renewals do not.
+
     When a process stops, its leases end as follows:
 
     - After Ctrl-C, an exception or task cancellation, the `with` block releases the lease, or the request
@@ -341,7 +344,8 @@ class Client(BaseClient[Run, TakenLease], BlockingApi):
             system's CAs.
         cert_file: The certificate for mutual TLS. Default: `RINGFENCE_CLIENT_CERT_FILE`.
         key_file: Its private key. Default: `RINGFENCE_CLIENT_KEY_FILE`.
-        timeout: Time for one call, including retries on other nodes under the same idempotency key.
+        timeout: Time for one call, up to the end of its response, including retries on other nodes under the
+            same idempotency key.
         compact_grants: Whether to request compact grants. Default: `RINGFENCE_COMPACT_GRANTS`.
 
     Raises:

@@ -355,8 +355,8 @@ class BaseRun(Api, RunsOnce, Generic[L]):
     ) -> L:
         """Describe one lease on all `scopes`. A `with` block or `acquire()` acquires it.
 
-        A background thread renews the leases of a run in one request, every third of the TTL. The local
-        deadline counts from when that request was sent, less a margin of 5%.
+        A background thread renews the client's leases in batches, every third of the TTL. The local deadline
+        counts from when that request was sent, less a margin of 5%.
 
         Args:
             scopes: The write set. A string is an exclusive scope; pass a `Scope` for anything else, and a

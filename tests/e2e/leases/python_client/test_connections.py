@@ -1,12 +1,14 @@
 """The connections of both clients, against a mock node."""
 
 import asyncio
+import gzip
 import inspect
 import time
 from contextlib import closing
 
 import pytest
 import ringfence
+from ringfence._transport import session
 
 from harness import reserve_port
 from harness.gateway import DROP, Reply
@@ -62,6 +64,36 @@ def test_only_a_write_that_was_sent_is_in_doubt(post, upstream):
     with pytest.raises(ringfence.InvalidRequest) as error:
         post(upstream.url)
     assert not error.value.in_doubt
+
+
+@pytest.mark.parametrize("head", [b"X: ", b"Content-Length: 1000\r\n\r\n"], ids=["head", "body"])
+def test_response_that_trickles_ends_with_the_timeout(post, upstream, head):
+    def trickle():
+        yield b"HTTP/1.1 200 OK\r\n" + head
+        for _ in range(1000):
+            time.sleep(0.01)
+            yield b"1"
+        ended.append(True)
+
+    ended = []
+    upstream.default = lambda _: Reply(raw=trickle())
+    with pytest.raises(ringfence.OutcomeUnknown, match="timed out"):
+        post(upstream.url, timeout=0.3)
+    assert not ended
+
+
+def test_steady_response_can_outlast_the_limit_for_a_silence(post, upstream, monkeypatch):
+    monkeypatch.setattr(session, "ATTEMPT_TIMEOUT_S", 0.5)
+    upstream.default = lambda _: Reply(chunks=(time.sleep(0.02) or b"1" for _ in range(40)))
+    assert post(upstream.url) == int("1" * 40)
+
+
+def test_proxy_is_asked_not_to_compress(post, upstream):
+    compressed = Reply(200, gzip.compress(b"1"), {"Content-Encoding": "gzip"})
+    upstream.default = lambda request: (
+        Reply(200, 1) if request.headers.get("Accept-Encoding") == "identity" else compressed
+    )
+    assert post(upstream.url) == 1
 
 
 def test_response_to_a_cancelled_call_is_not_that_of_the_next(upstream):

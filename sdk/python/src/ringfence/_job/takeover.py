@@ -11,8 +11,8 @@ from .._common.time import now
 from .._common.types import Json, present, strings
 from .._keys.route import RoutingNames
 from .._lease import process_exit
-from .._lease.keeper import loss_reason
 from .._lease.lease import LeaseState
+from .._lease.renewals import loss_reason
 from .._lease.run import RunState
 from .._lease.step_context import current_step
 from .._transport.directory import read_gateway_url

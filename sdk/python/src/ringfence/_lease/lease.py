@@ -11,9 +11,9 @@ from . import process_exit
 from .evidence import count_write
 from .hold import Hold
 from .invocation_context import refuse_in_invocation
-from .keeper import loss_reason
 from .limits import Limits
 from .polls import warn_if_abandoned, warn_of_missed_turn
+from .renewals import loss_reason
 from .run import RunState
 from .step_context import current_step, refuse_unnamed, unnamed
 from .wait import Wait

@@ -4,7 +4,7 @@ They run in threads under asyncio too, so that a blocked event loop loses no que
 
 Time is divided into rounds, and every poll ends with its round. A new waiter gets a further poll, because
 restarting one would mark its other waiters as away. The next round merges them into chunks in the order of
-arrival. A grant then ends only one chunk's poll, so a handoff costs the same however many are waiting.
+arrival. A grant then ends only one chunk's poll, so a handoff costs little however many are waiting.
 """
 
 import asyncio
@@ -32,7 +32,11 @@ POLL_S = 2
 ROUND_S = 3.0
 # The time for which the polls of a round can return before the next one starts.
 MERGE_S = 0.1
-CHUNK = 100
+# Each poll needs a thread and a connection, so chunks grow once there are `MAX_CHUNKS` of them.
+MIN_CHUNK = 100
+MAX_CHUNKS = 16
+# The cluster's limit.
+MAX_CHUNK = 1000
 # Beyond this many polls that a merge would save, new waiters are collected for `PACE_S` first.
 MAX_SPARE_POLLS = 8
 PACE_S = 0.25
@@ -150,20 +154,21 @@ class Poller:
     def _start_polls(self) -> float:
         """Start polls for the waiters that have none, or put that off. Return when to call this again."""
         at = now()
+        chunk = min(max(math.ceil(len(self._waiters) / MAX_CHUNKS), MIN_CHUNK), MAX_CHUNK)
         if at >= self._round_ends_at:
             is_merging = any(poll.ends_at == self._round_ends_at for poll in self._polls)
             if is_merging and at < self._round_ends_at + MERGE_S:
                 return self._round_ends_at + MERGE_S
             self._round_ends_at = at + ROUND_S
         elif (
-            len(self._polls) > len(self._waiters) // CHUNK + MAX_SPARE_POLLS
+            len(self._polls) > len(self._waiters) // chunk + MAX_SPARE_POLLS
             and at < self._started_at + PACE_S
         ):
             return self._started_at + PACE_S
 
         idle = [waiter for waiter, poll in self._waiters.items() if not poll]
-        for start in range(0, len(idle), CHUNK):
-            self._start(_Poll(idle[start : start + CHUNK], self._round_ends_at))
+        for start in range(0, len(idle), chunk):
+            self._start(_Poll(idle[start : start + chunk], self._round_ends_at))
             self._started_at = at
         return self._round_ends_at if self._waiters else at
 

@@ -15,7 +15,6 @@ from .evidence import Writes
 from .keeper import Keeper
 from .lifetime import Lifetime
 from .process_exit import handle_sigterm
-from .revocations import shared_by
 
 if TYPE_CHECKING:
     from .._job.job import StrictJob
@@ -91,13 +90,13 @@ class RunState:
             self.is_creators = True
             if self._has_default_lifetime:
                 self.lifetime.follow(created)
-        self.keeper, self._session = Keeper(session), session
+        self.keeper, self._session = Keeper(session, self.creator, is_creators=self.is_creators), session
 
     def adopt(self, run: Json) -> None:
         """Become the run that the cluster created for the takeover of a job."""
         self.id, self._owner_pid = run["id"], os.getpid()
         self._session = self.creator.with_token(run["token"])
-        self.keeper = Keeper(self._session, shared_by(self.creator))
+        self.keeper = Keeper(self._session, self.creator)
 
     async def extend(self, by_s: float) -> None:
         # The run's own credential is refused by the cluster, with the remedy.

@@ -1,4 +1,4 @@
-"""The part of HTTP/1.1 that calls to a node need, directly or through a reverse proxy.
+"""HTTP/1.1 for calls to a node, directly or through a reverse proxy. httptools parses the responses.
 
 A general client library spends several times as much CPU time on a request as all the rest of this SDK.
 """
@@ -7,15 +7,14 @@ import re
 from typing import NamedTuple
 
 import httpx
+from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpResponseParser
 
+from .deadline import Deadline
 from .sockets import Socket
 
 MAX_HEAD_BYTES = 100 << 10
 # A path of these characters needs no escapes.
 PLAIN_PATH = re.compile(r"[\w/:@+%?=&~.-]*", re.ASCII)
-STATUS_LINE = re.compile(rb"http/1\.([01]) ([1-5]\d\d)(?: |\r\n)")
-FRAMING_FIELD = re.compile(rb"\n(content-length|transfer-encoding|connection):[ \t]*([^\r]*)")
-CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,16})[ \t]*(?:;[^\r]*)?\r\n")
 
 
 class Origin(NamedTuple):
@@ -46,6 +45,8 @@ def encode_request(origin: Origin, method: str, path: str, fields: dict[str, str
     head = f"{method} {target} HTTP/1.1\r\n"
     if "host" not in fields:
         head += f"host: {origin.authority}\r\n"
+    # Without this header, a proxy may choose any compression.
+    head += "accept-encoding: identity\r\n"
     for name, value in fields.items():
         head += f"{name}: {value}\r\n"
     if body or method in ("POST", "PUT", "PATCH"):
@@ -53,112 +54,98 @@ def encode_request(origin: Origin, method: str, path: str, fields: dict[str, str
     return f"{head}\r\n".encode() + body
 
 
+class _SurplusResponse(Exception):
+    """Stops the parser, which would append the body of a further response."""
+
+
 class Response:
     """Reads one response. One that is malformed or cut short raises `ConnectionError`."""
 
     status = 0
-    _head = _buffer = b""
-    _is_chunked = _is_persistent = _is_in_chunk = _is_complete = False
-    _left: int | None = 0
-    """The unread bytes of the body or of its current chunk. `None` if it ends with the connection."""
+    is_reusable = False
+    """Whether the connection can carry another request. Surplus bytes would pass for its response."""
+    _is_complete = False
 
-    def __init__(self, socket: Socket, timeout_s: float) -> None:
-        self.socket = socket
-        self.timeout_s = timeout_s
-        """The longest silence."""
-
-    @property
-    def is_reusable(self) -> bool:
-        """Whether the connection can carry another request. Surplus bytes would pass for its response."""
-        return self._is_complete and self._is_persistent and not self._buffer
+    def __init__(self, socket: Socket, method: str, deadline: Deadline) -> None:
+        self.socket, self.deadline = socket, deadline
+        self._method = method
+        self._fields: dict[bytes, bytes] = {}
+        self._parts: list[bytes] = []
+        # The parser calls the members that start with `on_`. Built-in methods cost the least.
+        self.on_header, self.on_body = self._fields.__setitem__, self._parts.append
+        self._parser = HttpResponseParser(self)
 
     def header(self, name: str) -> str:
         """Return a value in lower case, or an empty one. `name` must be in lower case too."""
-        value = self._head.partition(f"\n{name}:".encode())[2].partition(b"\r")[0]
-        return value.strip().decode("latin-1")
+        values = (value for field, value in self._fields.items() if field.lower() == name.encode())
+        return next(values, b"").decode("latin-1").strip().lower()
 
-    async def read_head(self, method: str) -> None:
-        # Informational responses precede the final one.
-        while self.status < 200:
-            self._head = (await self._read_until(b"\r\n\r\n")).lower()
-            if not (line := STATUS_LINE.match(self._head)):
-                raise _malformed("status line")
-            self.status, self._is_persistent = int(line[2]), line[1] == b"1"
-
-        length = None
-        for name, padded in FRAMING_FIELD.findall(self._head):
-            value = padded.rstrip()
-            if name == b"connection":
-                self._is_persistent &= b"close" not in value
-            elif name == b"content-length":
-                if not value.isdigit() or len(value) > 18 or length not in (None, int(value)):
-                    raise _malformed("Content-Length")
-                length = int(value)
-            elif value == b"chunked":
-                self._is_chunked = True
-            else:
-                raise _malformed("Transfer-Encoding")
-
-        if method == "HEAD" or self.status in (204, 304):
-            self._is_chunked = False
-        elif not self._is_chunked:
-            self._left = length
+    async def read_head(self) -> None:
+        size = 0
+        while not self.status:
+            if size > MAX_HEAD_BYTES:
+                raise _malformed("its head is too long")
+            data = await self.socket.receive(self.deadline)
+            size += len(data)
+            self._feed(data)
 
     async def read_body(self) -> bytes:
-        # Usually, all of it has arrived with the head.
-        if self._left == len(self._buffer) and not self._is_chunked:
-            body, self._buffer, self._is_complete = self._buffer, b"", True
-            return body
-
-        parts = []
-        while part := await self.read_part():
-            parts.append(part)
-        return b"".join(parts)
+        while not self._is_complete:
+            self._feed(await self.socket.receive(self.deadline))
+        return b"".join(self._parts)
 
     async def read_part(self) -> bytes:
         """Return the next bytes of the body as they arrive, or none at its end."""
-        if self._left is None:
-            part, self._buffer = self._buffer, b""
-            return part or await self.socket.receive(self.timeout_s)
-
-        if not self._left and self._is_chunked:
-            await self._start_chunk()
-        if not self._left:
-            self._is_complete = True
-            return b""
-
-        data = self._buffer or await self._receive()
-        part, self._buffer = data[: self._left], data[self._left :]
-        self._left -= len(part)
+        while not (self._parts or self._is_complete):
+            self._feed(await self.socket.receive(self.deadline))
+        part = b"".join(self._parts)
+        self._parts.clear()
         return part
 
-    async def _start_chunk(self) -> None:
-        if self._is_in_chunk and await self._read_until(b"\r\n") != b"\r\n":
-            raise _malformed("chunk")
-        if not (size := CHUNK_SIZE.fullmatch(await self._read_until(b"\r\n"))):
-            raise _malformed("chunk size")
-        self._left, self._is_in_chunk = int(size[1], 16), True
+    def _feed(self, data: bytes) -> None:
+        if not data:
+            self._on_close()
+            return
 
-        # The last chunk is empty, and can have trailer fields.
-        if not self._left:
-            self._is_chunked = False
-            while await self._read_until(b"\r\n") != b"\r\n":
-                pass
+        try:
+            self._parser.feed_data(data)
+        except (HttpParserError, HttpParserUpgrade) as error:
+            self.is_reusable = False
+            # The parser wraps what a signal handler raises during a callback, such as `KeyboardInterrupt`.
+            cause = error.__context__ if isinstance(error, HttpParserCallbackError) else None
+            if cause and not isinstance(cause, _SurplusResponse):
+                raise cause from None
+            if not self._is_complete:
+                raise _malformed(str(error)) from None
 
-    async def _read_until(self, end: bytes) -> bytes:
-        data = self._buffer or await self._receive()
-        while (found := data.find(end)) < 0:
-            if len(data) > MAX_HEAD_BYTES:
-                raise _malformed("head")
-            data += await self._receive()
-        self._buffer = data[found + len(end) :]
-        return data[: found + len(end)]
+        if self._method == "HEAD" and self.status:
+            # The parser cannot be told that there is no body.
+            self._parts.clear()
+            self._is_complete, self.is_reusable = True, False
+        if self._is_complete:
+            # The parser refers to this object, and the cycle would be left to the garbage collector.
+            del self._parser
 
-    async def _receive(self) -> bytes:
-        if data := await self.socket.receive(self.timeout_s):
-            return data
-        raise ConnectionError("the connection was closed before the end of the response")
+    def _on_close(self) -> None:
+        if not self.status or self.header("content-length") or self.header("transfer-encoding"):
+            raise ConnectionError("the connection was closed before the end of the response")
+        self._is_complete = True
+
+    def on_message_begin(self) -> None:
+        if self._is_complete:
+            raise _SurplusResponse
+
+    def on_headers_complete(self) -> None:
+        # Informational responses precede the final one.
+        if (status := self._parser.get_status_code()) >= 200:
+            self.status = status
+        else:
+            self._fields.clear()
+
+    def on_message_complete(self) -> None:
+        if self.status:
+            self._is_complete, self.is_reusable = True, self._parser.should_keep_alive()
 
 
-def _malformed(part: str) -> ConnectionError:
-    return ConnectionError(f"the response is not valid HTTP/1.1, because of its {part}")
+def _malformed(problem: str) -> ConnectionError:
+    return ConnectionError(f"the response is not valid HTTP/1.1: {problem}")

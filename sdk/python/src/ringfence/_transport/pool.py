@@ -1,4 +1,8 @@
-"""The connections to the nodes. Each carries one request at a time, so none waits behind a poll."""
+"""The connections to the nodes. Each carries one request at a time, so none waits behind a poll.
+
+The application's calls need permits, which limit their connections. Renewals and shared polls need none, so
+no call can delay them. The number of their threads limits them instead.
+"""
 
 import ssl
 import threading
@@ -8,9 +12,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
+from .deadline import Deadline
 from .http import Origin, Response
-from .sockets import Socket
+from .permits import AsyncPermits, BlockingPermits, Permits
+from .sockets import AsyncSocket, Socket
 
+MAX_CALLS = 64
+# Long polls leave room for other calls, such as the release for which they wait.
+MAX_POLLS = 48
 MAX_IDLE_CONNECTIONS = 128
 MAX_IDLE_S = 30
 # A connection that has responded this recently is used without a system call to check that it is open.
@@ -28,6 +37,8 @@ class Request(NamedTuple):
     timeout_s: float
     """The limit for connecting, and for each write."""
     read_timeout_s: float
+    total_s: float
+    """The limit for the whole request, up to the last byte of its response."""
 
 
 class Abort:
@@ -59,16 +70,30 @@ class Pool:
         # For each node, with the time of their last use. The latest is on the right.
         self._idle: list[deque[tuple[Socket, float]]] = [deque() for _ in origins]
         self._is_closed = False
+        permits: type[Permits] = AsyncPermits if kind is AsyncSocket else BlockingPermits
+        self._calls, self._polls = permits(MAX_CALLS), permits(MAX_POLLS)
+
+    def permits_for(self, is_poll: bool) -> tuple[Permits, ...]:
+        """Return the permits that a call must hold during an exchange, in the order in which to get them."""
+        # A signal could interrupt the main thread before it returns a permit. It needs only one connection.
+        if self._kind is not AsyncSocket and threading.get_ident() == threading.main_thread().ident:
+            return ()
+        return (self._polls, self._calls) if is_poll else (self._calls,)
 
     async def exchange(self, request: Request, abort: Abort | None = None) -> tuple[int, bytes]:
         """Return the status and the body. An interruption closes the connection, which the node notices."""
-        socket = self._take(request.node) or await self._connect(request)
-        response = Response(socket, request.read_timeout_s)
+        deadline = Deadline(request.timeout_s, request.total_s)
+        if not (socket := self._take(request.node)):
+            self._close_spare()
+            socket = await self._connect(request, deadline)
+
+        response = Response(socket, request.method, deadline)
         try:
             if abort:
                 abort.follow(socket)
-            socket.send(request.data, request.timeout_s)
-            await response.read_head(request.method)
+            socket.send(request.data, deadline)
+            deadline.silence_s = request.read_timeout_s
+            await response.read_head()
             return response.status, await response.read_body()
         finally:
             if abort:
@@ -80,11 +105,12 @@ class Pool:
 
     async def open_stream(self, request: Request) -> Response:
         """Return a response whose body is unread. Its new connection is for its reader to close."""
-        socket = await self._connect(request)
+        deadline = Deadline(request.timeout_s, request.total_s)
+        socket = await self._connect(request, deadline)
         try:
-            socket.send(request.data, request.timeout_s)
-            response = Response(socket, request.read_timeout_s)
-            await response.read_head(request.method)
+            socket.send(request.data, deadline)
+            response = Response(socket, request.method, deadline)
+            await response.read_head()
             return response
         except BaseException:
             socket.close()
@@ -98,11 +124,18 @@ class Pool:
                 while True:
                     idle.pop()[0].close()
 
-    async def _connect(self, request: Request) -> Socket:
+    def _close_spare(self) -> None:
+        """Close an idle connection to another node, so that a failover does not multiply the connections."""
+        for idle in self._idle:
+            with suppress(IndexError):
+                idle.popleft()[0].close()
+                return
+
+    async def _connect(self, request: Request, deadline: Deadline) -> Socket:
         origin = self._origins[request.node]
         try:
             tls = self._tls() if origin.is_tls else None
-            return await self._kind.connect(origin.host, origin.port, tls, request.timeout_s)
+            return await self._kind.connect(origin.host, origin.port, tls, deadline)
         except (OSError, UnicodeError) as error:
             raise NotSent(str(error) or type(error).__name__) from error
 

@@ -1,6 +1,7 @@
 """Requests with failover. One that may have taken effect is never reported as failed."""
 
 import asyncio
+import functools
 import json
 import os
 import random
@@ -14,13 +15,15 @@ from urllib.parse import quote, urlencode
 
 from .._common import fork
 from .._common.green import has_green_threads, require_consistent_patches
-from .._common.io import AsyncIo, BlockingIo, Io, background, running_loop
+from .._common.io import AsyncIo, BlockingIo, Io, running_loop
 from .._common.log import ThrottledWarnings, log
 from .._common.time import now
 from .._common.types import present
+from .._common.workers import Workers
 from ..errors import ConfigurationError, Error, InvalidRequest, OutcomeUnknown, Unavailable, from_problem
 from .credential import Credential
 from .http import Origin, encode_request
+from .permits import Permits
 from .pool import Abort, NotSent, Pool, Request
 from .sockets import AsyncSocket, BlockingSocket
 
@@ -31,6 +34,8 @@ ATTEMPT_TIMEOUT_S = 5.0
 POLL_TIMEOUT_S = 2.0
 # Shorter than the grace period in which a disconnected waiter keeps its position.
 MAX_BACKOFF_S = 0.25
+# The threads that finish the cleanup of cancelled tasks.
+MAX_CLEANUPS = 16
 UNTRUSTED = "untrusted_certificate"
 # In TLS 1.3, these alerts arrive after the request was written. The node has not read it.
 CERTIFICATE_REJECTED = re.compile(r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")
@@ -129,6 +134,7 @@ class Nodes:
         self._tls = tls
         # This rejects unusable files at once.
         tls(has_green_threads())
+        self.cleanups = Workers("cleanup", MAX_CLEANUPS, daemon=False)
         self.after_fork()
         fork.register(self)
 
@@ -255,7 +261,7 @@ class Session:
     def io(self) -> Io:
         return self.nodes.blocking_io if self.blocking else self.nodes.async_io
 
-    def build(self, call: Call, node: int, timeout_s: float) -> Request:
+    def build(self, call: Call, node: int, timeout_s: float, total_s: float = 0) -> Request:
         nodes, token = self.nodes, self.credential.token
         if nodes.closed:
             raise Error("the client is closed; create a new one", code="client_closed")
@@ -273,16 +279,20 @@ class Session:
             fields["prefer"] = ", ".join(filter(None, [fields.get("prefer"), "compact-grant"]))
 
         data = encode_request(nodes.origins[node], call.method, call.path, fields, content)
-        return Request(node, call.method, data, timeout_s, timeout_s + call.poll_s)
+        total_s = max(total_s, timeout_s) + call.poll_s
+        return Request(node, call.method, data, timeout_s, timeout_s + call.poll_s, total_s)
 
     async def attempt(self, call: Call, node: int, timeout_s: float) -> Reply:
-        """Send a call once."""
-        request, sent = self.build(call, node, timeout_s), now()
+        """Send a call once, without waiting for a permit. The caller must limit how many it sends at once."""
+        request = self.build(call, node, timeout_s)
+        return await self._exchange(self.nodes.pool(self.blocking or call.abort is not None), call, request)
+
+    async def _exchange(self, pool: Pool, call: Call, request: Request) -> Reply:
+        sent = now()
         try:
-            pool = self.nodes.pool(self.blocking or call.abort is not None)
             status, body = await pool.exchange(request, call.abort)
         except OSError as cause:
-            raise self.network_error(node, cause) from None
+            raise self.network_error(request.node, cause) from None
         if 200 <= status < 300:
             try:
                 return Reply(json.loads(body.decode()) if body else None, sent)
@@ -315,11 +325,24 @@ class Session:
         limit_s = POLL_TIMEOUT_S if call.poll_s else ATTEMPT_TIMEOUT_S
         patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), limit_s)
         while True:
-            node, token = nodes.preferred, self.token
+            pool = nodes.pool(self.blocking)
+            permits = pool.permits_for(is_poll=call.poll_s > 0)
             try:
-                return await self.attempt(call, node, max(min(patience_s, deadline - now()), 0.01))
+                deadline = await _acquire(permits, deadline)
+            except TimeoutError:
+                raise _final_error(call, _no_connection(), in_doubt, tls_failure) from None
+
+            # The node is chosen only now, because the calls ahead of this one may have found it hung.
+            node, token, left_s = nodes.preferred, self.token, max(deadline - now(), 0.01)
+            try:
+                request = self.build(call, node, min(patience_s, left_s), min(nodes.timeout_s, left_s))
+                return await self._exchange(pool, call, request)
             except Error as raised:
                 error = raised
+            finally:
+                for permit in permits:
+                    permit.release()
+
             failures += 1
             in_doubt |= error.in_doubt and call.method != "GET" and not call.read_only
             if await self.replace_token(error, token):
@@ -362,7 +385,8 @@ class Session:
             return error
         except asyncio.CancelledError:
             # The event loop and the client may both be about to close.
-            background("cleanup", _send_detached(self, call), daemon=False)
+            deadline = now() + self.nodes.timeout_s
+            self.nodes.cleanups.submit(functools.partial(_send_detached, self, call, deadline))
             raise
 
 
@@ -380,8 +404,31 @@ def _set_own(fields: dict[str, str], argument: str, name: str, value: str) -> No
         raise InvalidRequest(f"the client sets the header {name} itself; pass `{argument}` instead")
 
 
-async def _send_detached(session: Session, call: Call) -> None:
+async def _acquire(permits: tuple[Permits, ...], deadline: float) -> float:
+    """Get all of the permits or none. Return the deadline, which a blocked event loop postpones."""
+    for count, permit in enumerate(permits):
+        try:
+            if not permit.try_acquire():
+                deadline = await permit.acquire(deadline)
+        except BaseException:
+            for held in permits[:count]:
+                held.release()
+            raise
+    return deadline
+
+
+def _no_connection() -> Error:
+    problem = "all of the client's connections stayed busy until the timeout"
+    return Unavailable(f"{problem}; check the cluster, or make fewer calls at once", code="overloaded")
+
+
+async def _send_detached(session: Session, call: Call, deadline: float) -> None:
+    # The time in the queue counts, so that an outage delays the exit of the process by only one timeout.
     nodes = session.nodes.detached()
+    nodes.timeout_s = deadline - now()
+    if nodes.timeout_s <= 0:
+        log.warning("%s %s was not sent in time, so cleanup is left to expiry", call.method, call.path)
+        return
     await replace(session, nodes=nodes, blocking=True).clean_up(call)
     await nodes.disconnect(blocking=True)
 

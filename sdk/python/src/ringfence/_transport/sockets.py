@@ -4,16 +4,17 @@ The blocking one takes no lock, so a `KeyboardInterrupt` at any point cannot han
 """
 
 import asyncio
+import math
 import select
 import socket
 import ssl
 from contextlib import suppress
 from typing import Any
 
+from .deadline import LATE_S, Deadline
+
 READ_BYTES = 16 << 10
 BUFFER_BYTES = 64 << 10
-# A timer that fires later than this shows that the event loop was blocked.
-LATE_S = 0.25
 # The time for one address of a host that has further ones, which may be of a family that works.
 NEXT_ADDRESS_S = 1.0
 
@@ -24,29 +25,31 @@ class BlockingSocket:
 
     @classmethod
     async def connect(
-        cls, host: str, port: int, tls: ssl.SSLContext | None, timeout_s: float
+        cls, host: str, port: int, tls: ssl.SSLContext | None, deadline: Deadline
     ) -> "BlockingSocket":
-        connected = socket.create_connection((host, port), timeout_s)
+        connected = socket.create_connection((host, port), deadline.next_wait_s())
         try:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connected.settimeout(deadline.next_wait_s())
             return cls(tls.wrap_socket(connected, server_hostname=host) if tls else connected)
         except BaseException:
             connected.close()
             raise
 
-    def send(self, data: bytes, timeout_s: float) -> None:
-        self._set_timeout(timeout_s)
+    def send(self, data: bytes, deadline: Deadline) -> None:
+        unsent = memoryview(data)
         try:
-            # With `sendall`, the timeout would apply to the whole of a large request.
-            while data:
-                data = data[self._socket.send(data) :]
+            # With `sendall`, the limit for a silence would apply to the whole of a large request.
+            while unsent:
+                self._set_timeout(deadline.next_wait_s())
+                unsent = unsent[self._socket.send(unsent) :]
         except (ConnectionError, ssl.SSLError):
             # The peer may have sent its reason before it closed the connection, so the next read reports it.
             pass
 
-    async def receive(self, timeout_s: float) -> bytes:
+    async def receive(self, deadline: Deadline) -> bytes:
         """Return the next bytes, or none once the peer has closed the connection."""
-        self._set_timeout(timeout_s)
+        self._set_timeout(deadline.next_wait_s())
         return self._socket.recv(READ_BYTES)
 
     def _set_timeout(self, timeout_s: float) -> None:
@@ -69,6 +72,7 @@ class AsyncSocket(asyncio.BufferedProtocol):
     """Only `shut_down` can be called from outside the event loop's thread."""
 
     _transport: asyncio.Transport
+    _deadline: Deadline
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -79,56 +83,63 @@ class AsyncSocket(asyncio.BufferedProtocol):
         self._waiter: asyncio.Future[None] | None = None
         # A timer for each request would cost a tenth of its CPU time, so one serves many.
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = self._due_at = self._timeout_s = 0.0
+        self._timer_at = self._started_at = self._due_at = 0.0
         self._unsent_before = 0
         self._was_late = False
 
     @classmethod
     async def connect(
-        cls, host: str, port: int, tls: ssl.SSLContext | None, timeout_s: float
+        cls, host: str, port: int, tls: ssl.SSLContext | None, deadline: Deadline
     ) -> "AsyncSocket":
-        *others, last = await _addresses_of(host, port, timeout_s)
+        *others, last = await _addresses_of(host, port, deadline)
         for address in others:
             # A failure of TLS would be the same at the next address.
             try:
-                return await cls._connect(address, host, port, tls, min(timeout_s, NEXT_ADDRESS_S))
+                return await cls._connect(address, host, port, tls, deadline, NEXT_ADDRESS_S)
             except ssl.SSLError:
                 raise
             except OSError:
                 continue
-        return await cls._connect(last, host, port, tls, timeout_s)
+        return await cls._connect(last, host, port, tls, deadline, math.inf)
 
     @classmethod
     async def _connect(
-        cls, address: str, host: str, port: int, tls: ssl.SSLContext | None, timeout_s: float
+        cls,
+        address: str,
+        host: str,
+        port: int,
+        tls: ssl.SSLContext | None,
+        deadline: Deadline,
+        limit_s: float,
     ) -> "AsyncSocket":
         loop, name = asyncio.get_running_loop(), host if tls else None
         connecting = loop.create_task(
             loop.create_connection(cls, address, port, ssl=tls, server_hostname=name)
         )
         try:
-            await _wait_for(connecting, timeout_s)
+            await _wait_for(connecting, deadline, limit_s)
         except BaseException:
             if connecting.done() and not connecting.cancelled() and not connecting.exception():
                 connecting.result()[1].close()
             raise
         return connecting.result()[1]
 
-    def send(self, data: bytes, timeout_s: float) -> None:
+    def send(self, data: bytes, deadline: Deadline) -> None:
         if not (self._is_closed or self._transport.is_closing()):
             self._transport.write(data)
             self._unsent_before = self._unsent_bytes() if len(data) > BUFFER_BYTES else 0
 
-    async def receive(self, timeout_s: float) -> bytes:
+    async def receive(self, deadline: Deadline) -> bytes:
         """Return the next bytes, or none once the peer has closed the connection."""
         if not (self._received or self._is_closed):
-            self._timeout_s, self._was_late = timeout_s, False
+            self._deadline, self._was_late = deadline, False
             self._start_timeout()
             self._waiter = self._loop.create_future()
             try:
                 await self._waiter
             finally:
                 self._waiter = None
+            self._excuse_blocked_loop()
 
         data, self._received = self._received, b""
         if self._error and not data:
@@ -140,7 +151,8 @@ class AsyncSocket(asyncio.BufferedProtocol):
         return data
 
     def _start_timeout(self) -> None:
-        self._due_at = self._loop.time() + self._timeout_s
+        self._started_at = self._loop.time()
+        self._due_at = self._started_at + self._deadline.next_wait_s()
         if not self._timer or self._timer_at > self._due_at:
             self._set_timer()
 
@@ -154,19 +166,33 @@ class AsyncSocket(asyncio.BufferedProtocol):
         if not self._waiter or self._waiter.done():
             return
 
-        late_s = self._loop.time() - self._due_at
-        if late_s < 0:
+        if self._loop.time() < self._due_at:
             self._set_timer()
-        elif (unsent := self._unsent_bytes()) < self._unsent_before:
+            return
+        try:
+            self._wait_longer()
+        except TimeoutError as error:
+            self._waiter.set_exception(error)
+
+    def _wait_longer(self) -> None:
+        """Start another timeout if the silence is not the node's fault, and otherwise raise."""
+        is_late = self._excuse_blocked_loop()
+        if (unsent := self._unsent_bytes()) < self._unsent_before:
             # A large request is still leaving.
             self._unsent_before = unsent
-            self._start_timeout()
-        elif late_s > LATE_S and not self._was_late:
+        elif is_late and not self._was_late:
             # The loop may have had no chance to send the request.
             self._was_late = True
-            self._start_timeout()
         else:
-            self._waiter.set_exception(TimeoutError("timed out"))
+            raise TimeoutError("timed out")
+        self._start_timeout()
+
+    def _excuse_blocked_loop(self) -> bool:
+        """Return whether the loop was blocked beyond the end of this wait, which then does not count."""
+        at = self._loop.time()
+        if is_late := at > self._due_at + LATE_S:
+            self._deadline.extend(at - self._started_at)
+        return is_late
 
     def _unsent_bytes(self) -> int:
         try:
@@ -225,7 +251,7 @@ class AsyncSocket(asyncio.BufferedProtocol):
 Socket = BlockingSocket | AsyncSocket
 
 
-async def _addresses_of(host: str, port: int, timeout_s: float) -> list[str]:
+async def _addresses_of(host: str, port: int, deadline: Deadline) -> list[str]:
     # A lookup needs a thread of the loop's executor, which may be busy.
     with suppress(OSError):
         socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
@@ -234,17 +260,18 @@ async def _addresses_of(host: str, port: int, timeout_s: float) -> list[str]:
     lookup = asyncio.ensure_future(
         asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     )
-    await _wait_for(lookup, timeout_s)
+    await _wait_for(lookup, deadline)
     return [str(address[0]) for *_, address in lookup.result()]
 
 
-async def _wait_for(work: "asyncio.Future[Any]", timeout_s: float) -> None:
+async def _wait_for(work: "asyncio.Future[Any]", deadline: Deadline, limit_s: float = math.inf) -> None:
     """Unlike `asyncio.wait_for`, this never cancels the calling task, which may not permit that."""
     loop = asyncio.get_running_loop()
-    due_at = loop.time() + timeout_s
     try:
+        started_at, timeout_s = loop.time(), min(deadline.next_wait_s(), limit_s)
         await asyncio.wait([work], timeout=timeout_s)
-        if not work.done() and loop.time() >= due_at + LATE_S:
+        if (elapsed_s := loop.time() - started_at) >= timeout_s + LATE_S:
+            deadline.extend(elapsed_s)
             await asyncio.wait([work], timeout=timeout_s)
         if not work.done():
             raise TimeoutError("timed out")

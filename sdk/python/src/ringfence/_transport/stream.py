@@ -15,6 +15,8 @@ from .._common.log import log
 from .._common.time import now
 from .._common.types import Json
 from ..errors import Error
+from .deadline import Deadline
+from .events import Message, MessageParser
 from .http import Response
 from .session import ATTEMPT_TIMEOUT_S, Call, Session, backoff_s, is_transient, response_error
 
@@ -53,7 +55,7 @@ class Subscription:
         self._on_connect = on_connect
         self._node = session.nodes.preferred
         self._response: Response | None = None
-        self._buffer = bytearray()
+        self._parser = MessageParser()
         self.closed = False
         fork.register(self)
 
@@ -127,21 +129,19 @@ class Subscription:
         if not response.header("content-type").startswith("text/event-stream"):
             raise response_error(response.status, await response.read_body())
 
-        response.timeout_s, self._buffer = _idle_timeout_s(response), bytearray()
+        response.deadline, self._parser = Deadline(_idle_timeout_s(response), math.inf), MessageParser()
         self._on_connect()
         return response
 
-    async def _read_message(self, response: Response) -> tuple[list[Json], str | None]:
-        while (end := self._buffer.find(b"\n\n")) < 0:
-            if self.closed or not (chunk := await response.read_part()):
-                raise ConnectionError("the stream ended")
-            self._buffer += chunk
-        fields = dict(line.partition(b":")[::2] for line in bytes(self._buffer[:end]).splitlines())
-        del self._buffer[: end + 2]
+    async def _read_message(self, response: Response) -> Message:
         try:
-            return json.loads(fields.get(b"data", b"[]")), fields.get(b"id", b"").decode().strip() or None
-        except ValueError as cause:
+            while not (message := self._parser.next_message()):
+                if self.closed or not (part := await response.read_part()):
+                    raise ConnectionError("the stream ended")
+                self._parser.feed(part)
+        except (UnicodeDecodeError, json.JSONDecodeError) as cause:
             raise Error(f"invalid message in {self._path}: {cause}", code="invalid_response") from None
+        return message
 
 
 def _idle_timeout_s(response: Response) -> float:

@@ -25,7 +25,8 @@ class Site:
 
     def install(self) -> None:
         requirements, installed = self.source / "requirements.txt", self._environment / "requirements.txt"
-        if installed.exists() and installed.read_text() == requirements.read_text():
+        wanted = requirements.read_text() + (REPOSITORY / "sdk/python/pyproject.toml").read_text()
+        if installed.exists() and installed.read_text() == wanted:
             return
         subprocess.run(
             [sys.executable, "-m", "venv", "--clear", "--without-pip", self._environment], check=True
@@ -33,7 +34,7 @@ class Site:
         pip = [sys.executable, "-m", "pip", "--python", str(self.python), "--disable-pip-version-check"]
         packages = ["-r", str(requirements), "-e", str(REPOSITORY / "sdk/python")]
         subprocess.run([*pip, "install", "--quiet", "--no-compile", *packages], check=True)
-        shutil.copy(requirements, installed)
+        installed.write_text(wanted)
 
     def added_lines(self) -> int:
         return sum(file.read_text().count(MARK) for file in self.source.rglob("*.py"))
