@@ -86,7 +86,6 @@ async def work(assigner: Api, numbers: Iterator[int], steps: list[str]) -> None:
             await http.post(token, f"/v1/runs/{job}/end", '{"reason":"canceled"}', job)
         else:
             await http.post(run["token"], f"/v1/assignments/{job}/finish", "{}")
-            await http.post(run["token"], f"/v1/runs/{run['id']}/end", '{"reason":"finished"}', job)
     transport.close()
 
 

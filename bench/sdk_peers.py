@@ -32,7 +32,11 @@ LOCKS = {
     "asyncio": ((*PYTHON, "cycles"), (*PYTHON, "aetcd"), "etcd"),
     "threads": ((*PYTHON, "threads"), (*PYTHON, "kazoo"), "zookeeper"),
     "typescript": ((*NODE, "cycles"), (*NODE, "etcd3"), "etcd"),
+    "asyncio-handoffs": ((*PYTHON, "handoffs"), (*PYTHON, "aetcd_handoffs"), "etcd"),
+    "threads-handoffs": ((*PYTHON, "thread_handoffs"), (*PYTHON, "kazoo_handoffs"), "zookeeper"),
+    "typescript-handoffs": ((*NODE, "handoffs"), (*NODE, "etcd3_handoffs"), "etcd"),
 }
+CONTENDERS = 32
 FEATURES = {
     "steps": "A job of five steps without writes",
     "once": "A run-once call",
@@ -138,16 +142,17 @@ def medians(rounds: Sequence[Round]) -> Round:
 
 def compare_locks(name: str, args: argparse.Namespace) -> None:
     own, peer, server = LOCKS[name]
+    at_once = [CONTENDERS] if name.endswith("-handoffs") else args.at_once
     with testbed() as (directory, stack, url, token):
         address = {"etcd": start_etcd, "zookeeper": start_zookeeper}[server](directory, stack)
         workers = [
             stack.enter_context(closing(Worker([*own, url], directory / "home", token))),
             stack.enter_context(closing(Worker([*peer, address], directory / "home"))),
         ]
-        workers[0].run(max(args.at_once), args.warm_up)
+        workers[0].run(max(at_once), args.warm_up)
         # The JVM reaches its speed late.
-        workers[1].run(max(args.at_once), args.warm_up * (10 if server == "zookeeper" else 1))
-        for tasks in args.at_once:
+        workers[1].run(max(at_once), args.warm_up * (10 if server == "zookeeper" else 1))
+        for tasks in at_once:
             ours, theirs = interleave(workers, tasks, args.seconds, args.rounds)
             a, b = medians(ours), medians(theirs)
             print(

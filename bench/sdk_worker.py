@@ -19,6 +19,9 @@ import ringfence
 
 STEPS = ("reserve", "charge", "pack", "ship", "notify")
 TTL_S = 10
+CONTENDED = "bench/contended"
+HANDOFF_TTL_S = 60
+WAIT_S = 120
 Work = Callable[[int, int], Awaitable[object]]
 """Takes the number of its task and the number of all tasks."""
 Result = tuple[int, float, float]
@@ -47,6 +50,33 @@ async def aetcd(url: str) -> Work:
     return cycle
 
 
+async def handoffs(url: str) -> Work:
+    client = ringfence.AsyncClient(url)
+    # A run cannot wait for itself.
+    runs: dict[int, ringfence.AsyncRun] = {}
+
+    async def hand_off(task: int, _: int) -> None:
+        if task not in runs:
+            runs[task] = await client.run().start()
+        async with runs[task].lease(CONTENDED, ttl=HANDOFF_TTL_S, wait=WAIT_S) as lease:
+            lease.headers()
+
+    return hand_off
+
+
+async def aetcd_handoffs(url: str) -> Work:
+    host, port = url.removeprefix("http://").split(":")
+    client = importlib.import_module("aetcd").Client(host, int(port))
+    await client.connect()
+
+    async def hand_off(*_: int) -> None:
+        lock = client.lock(CONTENDED.encode(), ttl=HANDOFF_TTL_S)
+        if not (await lock.acquire(timeout=WAIT_S) and await lock.release()):
+            raise SystemExit("benchmark failed: aetcd has not acquired and released its lock")
+
+    return hand_off
+
+
 async def steps(url: str) -> Work:
     client = ringfence.AsyncClient(url)
 
@@ -55,7 +85,7 @@ async def steps(url: str) -> Work:
 
     async def work(*_: int) -> None:
         order = str(uuid.uuid4())
-        async with client.take(await client.assign_job(order, f"order/{order}")) as job:
+        async with client.take(order, f"order/{order}") as job:
             for step in STEPS:
                 await job.step(step, echo, order, rerunnable=True)
 
@@ -105,14 +135,29 @@ def threads(url: str) -> Callable[[int], None]:
     return cycle
 
 
-def kazoo(address: str) -> Callable[[int], None]:
+def thread_handoffs(url: str) -> Callable[[int], None]:
+    client = ringfence.Client(url)
+    run_of = functools.cache(lambda _: client.run().start())
+
+    def hand_off(task: int) -> None:
+        with run_of(task).lease(CONTENDED, ttl=HANDOFF_TTL_S, wait=WAIT_S) as lease:
+            lease.headers()
+
+    return hand_off
+
+
+def kazoo_handoffs(address: str) -> Callable[[int], None]:
+    return kazoo(address, f"/{CONTENDED}")
+
+
+def kazoo(address: str, shared_path: str | None = None) -> Callable[[int], None]:
     client = importlib.import_module("kazoo.client").KazooClient(address, timeout=TTL_S)
     client.start()
 
     # A new lock would first check that its path exists.
     @functools.cache
     def lock_of(task: int) -> Any:
-        return client.Lock(f"/bench/{task}")
+        return client.Lock(shared_path or f"/bench/{task}")
 
     def cycle(task: int) -> None:
         with lock_of(task):
@@ -159,12 +204,16 @@ async def serve(create: Callable[[str], Awaitable[Work]], url: str) -> None:
 
 
 def main(kind: str, url: str) -> None:
-    if create := {"threads": threads, "kazoo": kazoo}.get(kind):
+    blocking = {each.__name__: each for each in (threads, kazoo, thread_handoffs, kazoo_handoffs)}
+    if create := blocking.get(kind):
         work = create(url)
         for line in sys.stdin:
             print(json.dumps(run_threads(work, *json.loads(line))), flush=True)
     else:
-        kinds = {each.__name__: each for each in (cycles, aetcd, steps, once, renewals, batch)}
+        kinds = {
+            each.__name__: each
+            for each in (cycles, aetcd, handoffs, aetcd_handoffs, steps, once, renewals, batch)
+        }
         asyncio.run(serve(kinds[kind], url))
 
 

@@ -5,6 +5,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const STEPS = ["reserve", "charge", "pack", "ship", "notify"];
 const TTL_S = 10;
+const CONTENDED = "bench/contended";
+const HANDOFF_TTL_S = 60;
 
 const [kind, url] = process.argv.slice(2);
 
@@ -27,7 +29,8 @@ function holding(acquire) {
   };
 }
 
-const startRun = (client) => new Promise((resolve) => client.run("bench", (run) => new Promise(() => resolve(run))));
+const startRun = (client) =>
+  new Promise((resolve) => client.run("bench", (run) => new Promise(() => resolve(run))));
 
 const kinds = {
   async cycles() {
@@ -45,11 +48,30 @@ const kinds = {
         .do(() => {});
   },
 
+  async handoffs() {
+    // A run cannot wait for itself.
+    const [client, runs] = [await connect(), []];
+    const options = { ttlMs: HANDOFF_TTL_S * 1000, waitMs: 120_000 };
+    return async (task) =>
+      (runs[task] ??= await startRun(client)).lease(CONTENDED, options, (lease) => lease.headers());
+  },
+
+  // The lock of etcd3 cannot wait, so its election stands in.
+  async etcd3_handoffs() {
+    const { Etcd3 } = await import("etcd3");
+    const election = new Etcd3({ hosts: url }).election(CONTENDED, HANDOFF_TTL_S);
+    return async (task) => {
+      const campaign = election.campaign(String(task));
+      await campaign.wait();
+      await campaign.resign();
+    };
+  },
+
   async steps() {
     const client = await connect();
     return async () => {
       const id = randomUUID();
-      await client.take(await client.assignJob(id, `order/${id}`), async (job) => {
+      await client.take(id, { scopes: `order/${id}` }, async (job) => {
         for (const step of STEPS) await job.step(step, id, () => id, { rerunnable: true });
       });
     };

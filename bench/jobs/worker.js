@@ -32,8 +32,7 @@ function ringfence({ sdk, urls, token }) {
   const client = new Client({ url: urls, token });
 
   return async (job) => {
-    const jobId = await client.assignJob(job, `order/${job}`);
-    await client.take(jobId, async (lease) => {
+    await client.take(job, { scopes: `order/${job}` }, async (lease) => {
       const send = guardFetch(lease);
       for (const step of steps) await lease.step(step, job, () => write(send, job, step));
     });

@@ -121,7 +121,8 @@ fn title(work: Workload) -> (String, &'static str) {
         ),
         Workload::HandOff => (
             "Handoffs".to_owned(),
-            "All clients contend for one resource: each waits, acquires and releases.",
+            "All clients contend for one resource: each waits, acquires and releases. The TTL of \
+             ringfence's leases is 60 s.",
         ),
         Workload::Owner => ("Owner reads".to_owned(), "Linearizable reads of the holder of a resource."),
         Workload::Renew { live } => {

@@ -2,7 +2,7 @@
 use super::{app::App, write_grant::WriteGrant};
 use ringfence_core::{Now, PolicyEvaluator, RuleExtent, State, outcome::GrantedLease};
 use ringfence_protocol::{
-    LeaseId,
+    LeaseId, Timestamp,
     api::{Lease, Policies},
     claims::GrantPayload,
 };
@@ -17,11 +17,19 @@ pub(crate) struct GrantInput {
     pub(crate) granted: GrantedLease,
     /// Set for the grant of one gateway write.
     pub(crate) of_write: Option<WriteGrant>,
+    /// The time from which the lease's remaining time counts, if that is not the arrival of the request.
+    pub(crate) counts_from: Option<Timestamp>,
 }
 
 impl GrantInput {
     pub(crate) const fn new(granted: GrantedLease) -> Self {
-        Self { granted, of_write: None }
+        Self { granted, of_write: None, counts_from: None }
+    }
+
+    /// Creates the input for a request that has not learned the leader's time. However old its view of the lease is, that
+    /// view is from after the lease was granted.
+    pub(crate) const fn since_granted(granted: GrantedLease) -> Self {
+        Self { counts_from: granted.lease.granted_at, granted, of_write: None }
     }
 
     /// Returns the lease as a response shows it. Only its grant has a job's private scope.

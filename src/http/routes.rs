@@ -43,6 +43,8 @@ pub(crate) struct Route {
     pub(crate) refusals: &'static [ErrorCode],
     /// Whether the route accepts a session.
     pub(crate) sessions: SessionUse,
+    /// Whether the route accepts the ended run of a worker that has finished its job.
+    pub(crate) accepts_finished_worker: bool,
 }
 
 use ErrorCode::{
@@ -53,7 +55,16 @@ use ErrorCode::{
 };
 
 const fn route(method: &'static str, path: &'static str, access: Access) -> Route {
-    Route { method, path, access, query: &[], keyed: false, refusals: &[], sessions: SessionUse::Forbidden }
+    Route {
+        method,
+        path,
+        access,
+        query: &[],
+        keyed: false,
+        refusals: &[],
+        sessions: SessionUse::Forbidden,
+        accepts_finished_worker: false,
+    }
 }
 
 const fn read(path: &'static str, permission: Permission) -> Route {
@@ -75,6 +86,10 @@ impl Route {
 
     const fn for_sessions(self) -> Self {
         Self { sessions: SessionUse::Allowed, ..self }
+    }
+
+    const fn for_finished_workers(self) -> Self {
+        Self { accepts_finished_worker: true, ..self }
     }
 
     const fn errors(self, refusals: &'static [ErrorCode]) -> Self {
@@ -142,7 +157,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .for_sessions()
         .query(STALE)
         .errors(&[IndexRebuilding, NotFound]),
-    write("POST", "/v1/runs/{run}/end", Permission::EndRun).keyed().errors(&[
+    write("POST", "/v1/runs/{run}/end", Permission::EndRun).for_finished_workers().keyed().errors(&[
         IndexRebuilding,
         FingerprintConflict,
         InvalidTransition,
@@ -172,7 +187,7 @@ pub(crate) static ROUTES: &[Route] = &[
         LimitExceeded,
         ScopeTooBroad,
     ]),
-    write("POST", "/v1/assignments", Permission::CreateRun).errors(&[
+    write("POST", "/v1/assignments", Permission::CreateRun).keyed().errors(&[
         IndexRebuilding,
         ErrorCode::KeyRetired,
         ErrorCode::ApprovalPending,
@@ -239,7 +254,9 @@ pub(crate) static ROUTES: &[Route] = &[
         ErrorCode::OutcomeUnknown,
         RunEnded,
     ]),
-    write("POST", "/v1/assignments/{assignment}/finish", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
+    write("POST", "/v1/assignments/{assignment}/finish", Permission::HoldLease)
+        .for_finished_workers()
+        .errors(JOB_RELEASE_ERRORS),
     write("POST", "/v1/assignments/{assignment}/pause", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
     write("POST", "/v1/assignments/{assignment}/resolve", Permission::ResolveStep)
         .for_sessions()

@@ -45,7 +45,7 @@ pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, Ap
 
 /// Signs the grant for a lease.
 pub(crate) fn sign_grant(issuer: &Issuer, input: &GrantInput) -> Result<String, ApiError> {
-    let mut claims = GrantPayload::from(lease_claims(issuer, &input.granted)?);
+    let mut claims = GrantPayload::from(lease_claims(issuer, input)?);
     input.add_policy(&issuer.app, &mut claims);
     input.add_freeze(&issuer.app, &mut claims);
 
@@ -57,8 +57,8 @@ pub(crate) fn sign_grant(issuer: &Issuer, input: &GrantInput) -> Result<String, 
 }
 
 /// Returns the claims that tell a guard who holds which scopes, under which fence.
-fn lease_claims(issuer: &Issuer, granted: &GrantedLease) -> Result<GrantClaims, ApiError> {
-    let GrantedLease { lease, tenant, principal, authority, .. } = granted;
+fn lease_claims(issuer: &Issuer, input: &GrantInput) -> Result<GrantClaims, ApiError> {
+    let GrantedLease { lease, tenant, principal, authority, .. } = &input.granted;
     let fence = lease.fence.ok_or_else(|| ApiError::internal("signing", "a queued lease has no grant"))?;
     let scopes = lease.write_set.iter().map(|entry| GrantScope {
         s: entry.scope.clone(),
@@ -68,6 +68,7 @@ fn lease_claims(issuer: &Issuer, granted: &GrantedLease) -> Result<GrantClaims, 
     });
 
     let received = issuer.entry.received;
+    let counts_from = input.counts_from.unwrap_or(received);
     Ok(GrantClaims {
         iss: issuer.cluster.cluster,
         inc: issuer.cluster.incarnation,
@@ -79,7 +80,7 @@ fn lease_claims(issuer: &Issuer, granted: &GrantedLease) -> Result<GrantClaims, 
         scopes: scopes.collect(),
         authority: *authority,
         iat: seconds(received),
-        exp: seconds(received.plus_ms(lease.waited_ms.saturating_add(lease.expires_in_ms))),
+        exp: seconds(counts_from.plus_ms(lease.waited_ms.saturating_add(lease.expires_in_ms))),
         jti: ids::hex_id(""),
     })
 }

@@ -45,6 +45,36 @@ async fn a_job_passes_between_workers_until_one_finishes_it() {
 }
 
 #[tokio::test]
+async fn one_request_assigns_and_takes_a_job_and_one_finishes_it() {
+    let world = World::start_with(3).await;
+    let assign = |job: &str, key: &str, node: usize| {
+        let mut body = request(job);
+        body["take"] = json!({"strict": true, "ttl_ms": 60_000});
+        let request = world.post("/v1/assignments", &body).by(&world.orchestrator).key(key).at(node);
+        request.header("prefer", "batch-poll").send_until_available()
+    };
+    let job = assign("first", "one", 1).await.done(200);
+    assert!(job["run"]["leases"][0]["grant"].is_string());
+    assert_eq!(assign("first", "one", 2).await.done(200)["run"]["id"], job["run"]["id"]);
+    assign("first", "two", 0).await.refused(ErrorCode::WriteSetConflict);
+    assert_eq!(assign("second", "three", 0).await.done(202).get("run"), None);
+
+    let [id, run, token] =
+        [&job["id"], &job["run"]["id"], &job["run"]["token"]].map(|it| it.as_str().unwrap());
+    let as_run = |path: &str, body: Value, node: usize| {
+        world.post(path, &body).by(token).at(node).send_until_available()
+    };
+    for node in 0..3 {
+        let finished = as_run(&format!("/v1/assignments/{id}/finish"), json!({}), node).await.done(200);
+        assert_eq!(finished["has_ended_run"], true);
+        let stored = world.get(&format!("/v1/runs/{run}")).by(&world.orchestrator).send_until_available();
+        assert_eq!(stored.await.done(200)["state"], "ended");
+    }
+    as_run(&format!("/v1/runs/{run}/end"), json!({"reason": "finished"}), 2).await.done(200);
+    as_run(&format!("/v1/assignments/{id}/pause"), json!({}), 2).await.refused(ErrorCode::RunEnded);
+}
+
+#[tokio::test]
 async fn invalid_requests_reserve_nothing() {
     let world = World::start().await;
     for (field, value, code) in [
@@ -52,6 +82,7 @@ async fn invalid_requests_reserve_nothing() {
         ("workers", json!(["a*b"]), ErrorCode::InvalidField),
         ("expires_in_ms", json!(999), ErrorCode::InvalidField),
         ("allow", json!(["order/43"]), ErrorCode::OutsideAllowance),
+        ("take", json!({"strict": true, "ttl_ms": 1}), ErrorCode::InvalidField),
     ] {
         let mut body = request("job");
         body[field] = value;

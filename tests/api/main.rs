@@ -13,6 +13,7 @@ mod contract;
 mod ends;
 mod fleet;
 mod following;
+mod handoffs;
 mod identity;
 mod jobs;
 mod keys;

@@ -28,7 +28,7 @@ fn signer() -> Signer25519 {
     Signer25519::from_seed(&SIGNING_SEED)
 }
 
-fn claims(lease: &Value) -> GrantClaims {
+pub(crate) fn claims(lease: &Value) -> GrantClaims {
     let keys = KeySet::new(&Jwks { keys: vec![signer().verifier()], cluster: None });
     keys.verify(GRANT_TYPE, lease["grant"].as_str().unwrap()).unwrap()
 }

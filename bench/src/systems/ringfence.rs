@@ -11,11 +11,12 @@ use crate::{
     stages::StageMetrics,
 };
 use anyhow::{Context, Result, bail, ensure};
-use ringfence_client::{Call, Client as Api, fresh_key};
+use ringfence_client::{Call, Client as Api, Hold, KeepAlive, fresh_key};
 use ringfence_protocol::{
     LeaseId, ResourceId,
     api::{
-        AcquireLease, CompleteOperation, CreateOperation, Lease, RenewLease, RenewLeases, Renewal, Verify,
+        AcquireLease, CompleteOperation, CreateOperation, EARLY_GRANT, Lease, RenewLease, RenewLeases,
+        Renewal, Verify,
     },
 };
 use serde_json::{from_value, json};
@@ -31,6 +32,9 @@ const OPERATOR: &str = "operator-token-of-a-bench";
 const PLANS: usize = 5;
 /// Maximum time a client waits in the queue.
 const WAIT: Duration = Duration::from_secs(15);
+
+/// Above 10 s, a lease from the queue must be collected.
+const HANDOFF_TTL: Duration = Duration::from_secs(60);
 
 /// Report name of [`Variant::Standard`].
 pub(crate) const RINGFENCE: &str = "ringfence";
@@ -124,7 +128,14 @@ impl Ringfence {
         let job = match work {
             Workload::Cycle | Workload::Failover => Job::Cycle(lease_request(&resources[0], TTL, None)?),
             Workload::Write => Job::Write(lease_request(&resources[0], TTL, None)?, None),
-            Workload::HandOff => Job::Cycle(lease_request(&resources[0], TTL, Some(WAIT))?),
+            Workload::HandOff => {
+                let request = lease_request(&resources[0], HANDOFF_TTL, Some(WAIT))?;
+                if self.variant == Variant::Multiplexed {
+                    Job::Hold(Hold::of(request, KeepAlive::default())?)
+                } else {
+                    Job::Cycle(request)
+                }
+            }
             Workload::Owner => {
                 api.api().acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?;
                 Job::Owner(resources[0].parse()?)
@@ -230,6 +241,9 @@ impl System for Ringfence {
 
     fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         if self.variant == Variant::Multiplexed {
+            if work == Workload::HandOff {
+                return Some("`Client::hold`, which waits with batch polls");
+            }
             let waits_for_release = matches!(work, Workload::Failover | Workload::CycleOfNewLease);
             return (!waits_for_release).then_some("the same requests as ringfence");
         }
@@ -237,7 +251,9 @@ impl System for Ringfence {
             Workload::Cycle | Workload::Write => {
                 Some("`POST /v1/leases`, which returns a signed grant, then `DELETE /v1/leases/…`")
             }
-            Workload::HandOff => Some("as for lease cycles, with `wait_ms`, in FIFO order"),
+            Workload::HandOff => {
+                Some("as for lease cycles, with `wait_ms` and `Prefer: early-grant`, in FIFO order")
+            }
             Workload::Owner => Some("`GET /v1/resources/…`, linearizable"),
             Workload::Renew { .. } => Some("`POST /v1/leases/…/renew`: replicated, with a new grant"),
             Workload::RenewUnsigned { .. } => {
@@ -361,6 +377,7 @@ struct Agent {
 
 enum Job {
     Cycle(AcquireLease),
+    Hold(Hold),
     Write(AcquireLease, Option<LeaseId>),
     Owner(ResourceId),
     Renew { leases: Vec<LeaseId>, next: usize, body: RenewLease },
@@ -376,9 +393,11 @@ impl Agent {
                 // A hand-off is one blocking request, as in the other systems. `Api::acquire` would poll and renew.
                 let wait = Duration::from_millis(spec.wait_ms.unwrap_or(0));
                 let call = Call::renewal("/v1/leases", &*spec).key(fresh_key()).waiting(wait);
+                let call = if wait.is_zero() { call } else { call.prefer(EARLY_GRANT) };
                 let lease = self.api.ask::<Lease>(call).await?.body;
                 self.api.api().release(lease.id).await?;
             }
+            Job::Hold(hold) => drop(self.api.hold(hold.clone()).await?.release().await?),
             Job::Write(spec, held) => match held.take() {
                 Some(lease) => drop(self.api.api().release(lease).await?),
                 None => *held = Some(self.api.api().acquire(spec, None).await?.body.id),

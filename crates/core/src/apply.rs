@@ -115,7 +115,7 @@ impl State {
         if self.genesis.is_none() {
             return Err(Refusal::NotReady);
         }
-        let subject = self.subject(&request.actor)?;
+        let subject = self.subject_for(&request.actor, &request.operation)?;
         subject.require_permission(request.operation.required_permission())?;
         self.validate(&request.operation)?;
         let context = RequestContext::new(subject, apply.wall, request.key);

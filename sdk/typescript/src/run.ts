@@ -41,6 +41,7 @@ export class Run extends Api {
   readonly #keys = new WriteKeys();
   readonly #lifetime?: Lifetime;
   #ended?: Promise<void>;
+  #isEndedByCluster = false;
 
   /** @internal */
   constructor(client: Client, id: string, token: string, { shared, lifetime }: RunOrigin) {
@@ -127,6 +128,11 @@ export class Run extends Api {
     return new TakenLease(job, this, this.#holder, this.#holder.keep(reply, options, JOB_ADVICE), reply.body);
   }
 
+  /** Notes that the cluster has ended the run, so that `end` sends no request. @internal */
+  noteEnded(): void {
+    this.#isEndedByCluster = true;
+  }
+
   /** @internal */
   async endAfter<T>(work: Work<Run, T>): Promise<T> {
     let reason = "failed";
@@ -143,7 +149,8 @@ export class Run extends Api {
     const joined = this.id === this.#client.joinedRun;
     try {
       await this.#holder.stop(joined);
-      if (!joined) await this.request("POST", `/v1/runs/${this.id}/end`, { body: { reason } });
+      if (!joined && !this.#isEndedByCluster)
+        await this.request("POST", `/v1/runs/${this.id}/end`, { body: { reason } });
     } catch (error) {
       if (!isRunOver(error)) warn(`failed to end run ${this.id}; it will expire`, error);
     } finally {

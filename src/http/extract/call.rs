@@ -25,7 +25,7 @@ use ringfence_core::{
     Subject,
 };
 use ringfence_protocol::{
-    ErrorCode, LeaseId, RunId, Tenant, Timestamp,
+    ErrorCode, RunId, Tenant, Timestamp,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
 use std::{sync::Arc, time::Duration};
@@ -53,6 +53,8 @@ pub(crate) struct Call {
     prefers_async: bool,
     /// Whether the client will poll a queued request in a batch.
     pub(crate) polls_in_batches: bool,
+    /// Whether the client accepts the grant of an uncollected lease, and will renew that in time.
+    pub(crate) takes_early_grant: bool,
     prefers_compact: bool,
     /// Whether the caller is a gateway that reports the positions of reads.
     pub(crate) reports_positions: bool,
@@ -90,6 +92,7 @@ impl FromRequestParts<Arc<App>> for Call {
             key,
             prefers_async: prefers(parts, "respond-async"),
             polls_in_batches: prefers(parts, ringfence_protocol::api::BATCH_POLL),
+            takes_early_grant: prefers(parts, ringfence_protocol::api::EARLY_GRANT),
             prefers_compact: prefers(parts, "compact-grant"),
             reports_positions: prefers(parts, ringfence_protocol::gateway::REPORTS_POSITIONS),
             wants_grant: true,
@@ -228,9 +231,12 @@ impl Call {
         self.propose(actor, self.key.as_ref(), operation)
     }
 
-    /// Renews a lease in the course of another request, whose idempotency key it must not use.
-    pub(crate) async fn renew(&self, lease: LeaseId) -> Result<WriteOutcome, ApiError> {
-        self.propose(self.actor(), None, RequestKind::Renew { lease, progress: None }).await
+    /// Like [`Self::write`], for a further write of a request whose idempotency key belongs to another.
+    pub(crate) fn write_without_key(
+        &self,
+        operation: RequestKind,
+    ) -> impl Future<Output = Result<WriteOutcome, ApiError>> {
+        self.propose(self.actor(), None, operation)
     }
 
     async fn propose(

@@ -19,8 +19,8 @@ use crate::{
     raft::WaiterHandle,
 };
 use ringfence_core::{
-    Continuation, JobQuery, JobRequest, NewJob, OperationRefusal, Reply, RequestKind, Takeover, Terms,
-    Unapplied,
+    Continuation, Features, JobQuery, JobRequest, NewJob, OperationRefusal, Reply, RequestKind, Takeover,
+    Terms, Unapplied,
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, Reason, RunId,
@@ -38,12 +38,15 @@ const DEFAULT_LIFETIME_MS: u64 = 86_400_000;
 /// The request waits for up to `wait_ms`, like one for a lease. It needs no idempotency key: a retry with the same
 /// `job` keeps its queue position, and returns the same job ID until that ends. To cancel a job, end the
 /// run with its ID.
+///
+/// With `take`, the caller also takes the job, and the response has its run. Then send an idempotency key, or a retry
+/// finds the job held.
 #[utoipa::path(post, path = "/v1/assignments", operation_id = "create_assignment", tag = "leases",
     request_body = CreateAssignment,
     responses((status = 200, body = Assignment, description = "The write set is reserved."),
     (status = 202, body = Assignment, description = "Only with `Prefer: batch-poll`: the job is waiting. Poll its `reservation`.")))]
 pub(crate) async fn create(
-    call: Call,
+    mut call: Call,
     Json(body): Json<CreateAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     upgrade::reject_non_strict_assignment(&body)?;
@@ -61,7 +64,23 @@ pub(crate) async fn create(
         lifetime_ms: body.lifetime_ms.unwrap_or(DEFAULT_LIFETIME_MS),
     };
     let request = JobRequest::CreateStrict { new, redo: body.redo };
-    reserve(call, request, (wait_ms > 0).then_some(reservation), Some(body.job)).await
+    let waiter = (wait_ms > 0).then_some(reservation);
+    let Some(terms) = body.take else { return reserve(&mut call, request, waiter, Some(body.job)).await };
+
+    // Invalid terms must reserve nothing.
+    let unassigned = take_request(&call, RunId::from_bits(0), terms.clone());
+    RequestKind::Job(Box::new(unassigned)).check().map_err(ApiError::refused)?;
+    let reserved = reserve(&mut call, request, waiter, Some(body.job)).await?;
+    if reserved.pending {
+        return Ok(reserved);
+    }
+
+    let mut job = reserved.body;
+    call.wants_grant = true;
+    let (run, index, replayed) =
+        Box::pin(take_over(&call, job.id, terms)).await.map_err(ApiError::after_write)?;
+    job.run = Some(Box::new(run));
+    Ok(ApiResponse::ok(job, index).replayed(replayed))
 }
 
 /// Continue a job with its stored write set and options.
@@ -74,32 +93,32 @@ pub(crate) async fn create(
     responses((status = 200, body = Assignment, description = "The write set is reserved."),
     (status = 202, body = Assignment, description = "Only with `Prefer: batch-poll`: the job is waiting. Poll its `reservation`.")))]
 pub(crate) async fn continue_job(
-    call: Call,
+    mut call: Call,
     path::Id(job_id): path::Id<RunId>,
     OptionalJson(body): OptionalJson<ContinueAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     let (reservation, wait_ms) = (LeaseId::from_bits(ids::ulid_bits()), body.wait_ms.unwrap_or(0));
     let continuation = Continuation { job_id, id: RunId::from_bits(ids::ulid_bits()), reservation, wait_ms };
-    reserve(call, JobRequest::Continue(continuation), (wait_ms > 0).then_some(reservation), None).await
+    reserve(&mut call, JobRequest::Continue(continuation), (wait_ms > 0).then_some(reservation), None).await
 }
 
 /// Proposes a request that assigns a job, and waits for its write set. `waiter` is the reservation, if that may wait.
 async fn reserve(
-    mut call: Call,
+    call: &mut Call,
     request: JobRequest,
     waiter: Option<LeaseId>,
     name: Option<Reason>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     call.wants_grant = false;
     let mut attachment = waiter.map(|reservation| call.app.consensus.register_waiter(reservation));
-    let written = write(&call, request).await;
+    let written = call.write_without_key(RequestKind::Job(Box::new(request))).await;
     attachment.iter_mut().for_each(WaiterHandle::mark_responded);
     let written = written?;
     if let Reply::Waiting(waiting) = written.reply {
         if call.polls_in_batches {
             let (id, lease, index) = (waiting.lease.run, waiting.lease.id, written.index);
-            waiting::expect_batched_poll(&call, lease);
-            let name = if let Some(name) = name { name } else { applied_run(&call, id, index).await?.name };
+            waiting::expect_batched_poll(call, lease);
+            let name = if let Some(name) = name { name } else { applied_run(call, id, index).await?.name };
             let mut job = Assignment::new(id, name);
             job.reservation = Some(lease);
             return Ok(ApiResponse::ok(job, index).pending_at(format!("/v1/assignments/{id}")));
@@ -107,9 +126,9 @@ async fn reserve(
         // A retry continues the wait of the first request.
         let wait_ms = waiting.lease.expires_in_ms;
         let granted =
-            Box::pin(waiting::for_grant(&call, *waiting, written.index, wait_ms, attachment)).await?;
+            Box::pin(waiting::for_grant(call, *waiting, written.index, wait_ms, attachment)).await?;
         let (id, index) = (granted.lease.run, granted.index);
-        let name = if let Some(name) = name { name } else { applied_run(&call, id, index).await?.name };
+        let name = if let Some(name) = name { name } else { applied_run(call, id, index).await?.name };
         return Ok(ApiResponse::ok(Assignment::new(id, name), index));
     }
     let (run, index, _) = run_of(written)?;
@@ -137,7 +156,12 @@ pub(crate) async fn take(
     path::Id(job_id): path::Id<RunId>,
     OptionalJson(body): OptionalJson<TakeAssignment>,
 ) -> Result<ApiResponse<Run>, ApiError> {
-    let TakeAssignment { ttl_ms, max_hold_ms, stall_ms, strict, queue_attempt, worker_name, .. } = body;
+    let (run, index, replayed) = take_over(&call, job_id, body).await?;
+    Ok(ApiResponse::ok(run, index).replayed(replayed))
+}
+
+fn take_request(call: &Call, job_id: RunId, terms: TakeAssignment) -> JobRequest {
+    let TakeAssignment { ttl_ms, max_hold_ms, stall_ms, strict, queue_attempt, worker_name, .. } = terms;
     let takeover = Takeover {
         job_id,
         run: RunId::from_bits(ids::ulid_bits()),
@@ -152,12 +176,20 @@ pub(crate) async fn take(
         None => JobRequest::TakeStrict(takeover, queue_attempt),
     };
     request.lower_to(call.app.consensus.read(|state, _| state.level()));
+    request
+}
 
-    let (grantable, index, replayed) = granted_of(write(&call, request).await?)?;
-    let lease = signing::with_grant(&call, grantable)?;
-    let mut run = applied_run(&call, lease.run, index).await?;
+/// Takes a job, and returns the worker's run with its credential and its lease.
+async fn take_over(
+    call: &Call,
+    job_id: RunId,
+    terms: TakeAssignment,
+) -> Result<(Run, u64, Option<bool>), ApiError> {
+    let (grantable, index, replayed) = granted_of(write(call, take_request(call, job_id, terms)).await?)?;
+    let lease = signing::with_grant(call, grantable)?;
+    let mut run = applied_run(call, lease.run, index).await?;
     run.leases = Some(vec![lease]);
-    Ok(ApiResponse::ok(signing::with_credential(&call, run)?, index).replayed(replayed))
+    Ok((signing::with_credential(call, run)?, index, replayed))
 }
 
 /// Leaves room for 100 unapplied calls whose text is escaped.
@@ -165,7 +197,8 @@ const MAX_FINISH_BYTES: usize = 1 << 20;
 
 /// Finish a job, and release its write set.
 ///
-/// Only the run of the current worker can call this, and it can repeat the call. End that run afterwards.
+/// Only the run of the current worker can call this. The call also ends that run, which can repeat it for an hour. If the
+/// response lacks `has_ended_run`, end the run yourself.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/finish", operation_id = "finish_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = Option<FinishAssignment>,
@@ -184,8 +217,13 @@ pub(crate) async fn finish(
     } else {
         JobRequest::Finish(job_id)
     };
+
+    // The level is read first, because it can rise after the request has been applied.
+    let features = Features::at(call.app.consensus.read(|state, _| state.level()));
     let (run, index, _) = run_of(write(&call, request).await?)?;
-    Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
+    let mut job = Assignment::new(run.id, run.name);
+    job.has_ended_run = features.ends_run_at_finish();
+    Ok(ApiResponse::ok(job, index))
 }
 
 /// Pause a job, and release its write set.

@@ -34,6 +34,9 @@ pub(super) const DEFAULT_TTL_MS: u64 = 10_000;
 /// conflicting holders. With `Prefer: respond-async`, a queued request returns immediately. Poll the lease
 /// with `GET /v1/leases/{lease}?wait_ms=…`. `Prefer: batch-poll` does the same for `POST /v1/leases/poll`, which
 /// suits many or long waits.
+///
+/// With `Prefer: early-grant`, a lease from the queue comes one round of replication sooner, but its `expires_in_ms` is
+/// at most 10,000 until you renew it.
 #[utoipa::path(post, path = "/v1/leases", operation_id = "acquire_lease", tag = "leases", request_body = AcquireLease,
     responses((status = 201, body = Lease, description = "The lease was granted with a new fencing token."),
     (status = 202, body = Lease, description = "The lease is waiting in the queue.")))]

@@ -14,7 +14,7 @@ use crate::{
     },
     raft::{GrantReport, OpenWait, Polling, Unavailable, WaitOutcome, WaiterHandle},
 };
-use ringfence_core::{Now, WaitingLease};
+use ringfence_core::{Now, RequestKind, WaitingLease};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem,
     api::{Lease, LeaseState},
@@ -61,7 +61,7 @@ pub(crate) async fn for_grant(
         }
     }
     match wait_for_outcome(call, &mut attachment, open, limit).await {
-        Some(WaitOutcome::Reported) => reported(call, &attachment, lease, waiting.log_ms),
+        Some(WaitOutcome::Reported) => reported(call, &attachment, lease, waiting.log_ms).await,
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms)).await
         }
@@ -92,7 +92,7 @@ pub(crate) async fn follow(
         Err(error) => return ended_lease(call, lease, error),
     }
     let granted = match wait_for_outcome(call, &mut attachment, open, limit).await {
-        Some(WaitOutcome::Reported) => reported(call, &attachment, lease, seen_ms).map(Some),
+        Some(WaitOutcome::Reported) => reported(call, &attachment, lease, seen_ms).await.map(Some),
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).await.map(Some)
         }
@@ -164,11 +164,16 @@ async fn local_outcome(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Opti
 /// could overstate the remaining TTL.
 async fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<WaitResult, ApiError> {
     let wall = clock::wall();
-    let (grantable, is_uncollected, index) = call.app.consensus.read(|state, index| {
+    let (grantable, collects, index) = call.app.consensus.read(|state, index| {
         let now = Now { log_ms: state.log_ms().max(seen_ms), wall };
-        (GrantInput::read(state, lease, now), state.is_uncollected(lease), index)
+        let collects = if call.takes_early_grant {
+            state.must_collect_first(lease)
+        } else {
+            state.is_uncollected(lease)
+        };
+        (GrantInput::read(state, lease, now), collects, index)
     });
-    if is_uncollected {
+    if collects {
         return Box::pin(collected(call, lease, waited_ms)).await;
     }
 
@@ -186,14 +191,15 @@ async fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> R
 /// Renews a lease that has only its short first deadline, so that its grant lasts for the whole TTL. That also tells the
 /// cluster that the holder may write, and so needs its lock delay.
 async fn collected(call: &Call, lease: LeaseId, waited_ms: u64) -> Result<WaitResult, ApiError> {
-    let renewal = call.renew(lease).await.map_err(ApiError::after_write)?;
+    let renewal = RequestKind::Renew { lease, progress: None };
+    let renewal = call.write_without_key(renewal).await.map_err(ApiError::after_write)?;
     let (mut grantable, index, _) = leases::granted_of(renewal)?;
     grantable.granted.lease.waited_ms = waited_ms;
     Ok(WaitResult { lease: signing::with_grant(call, grantable)?, index })
 }
 
 /// Like [`granted`], from the leader's report.
-fn reported(
+async fn reported(
     call: &Call,
     attachment: &WaiterHandle,
     lease: LeaseId,
@@ -201,7 +207,15 @@ fn reported(
 ) -> Result<WaitResult, ApiError> {
     let GrantReport { mut granted, index, log_ms } =
         *attachment.report().ok_or_else(|| still_queued_error(lease))?;
-    granted.lease.waited_ms = log_ms.saturating_sub(seen_ms);
+    let waited_ms = log_ms.saturating_sub(seen_ms);
+
+    // Only the state shows whether a short deadline is that of an uncollected lease.
+    if granted.lease.expires_in_ms < granted.lease.ttl_ms && !call.takes_early_grant {
+        call.app.consensus.wait_applied(index).await.map_err(|_| Unavailable::Uncertain)?;
+        return Box::pin(self::granted(call, lease, seen_ms, waited_ms)).await;
+    }
+
+    granted.lease.waited_ms = waited_ms;
     granted.lease.expires_in_ms = granted.lease.expires_in_ms.saturating_sub(seen_ms.saturating_sub(log_ms));
     Ok(WaitResult { lease: signing::with_grant(call, GrantInput::new(granted))?, index })
 }

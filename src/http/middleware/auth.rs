@@ -138,7 +138,7 @@ async fn check_permission(
         None => actor(app, bearer, cluster).await?,
     };
     check_rate_limit(app, actor)?;
-    let (caller, tenant) = caller(app, &actor).await?;
+    let (caller, tenant) = caller(app, &actor, asked.route).await?;
     if permission.is_granted_to(caller) {
         return Ok(AuthorizedCaller { authentication: Authentication { actor, cluster, session }, tenant });
     }
@@ -270,8 +270,10 @@ fn check_signature(app: &App, bearer: &str) -> Result<VerifiedCredential, ApiErr
 
 /// Returns the caller's kind and tenant from the local state. Retries after a linearizable read if the run or
 /// token is unknown.
-async fn caller(app: &App, actor: &Actor) -> Result<(Caller, Option<Tenant>), ApiError> {
-    let known = |state: &State, _| state.subject(actor).map(|subject| (subject.caller, subject.tenant));
+async fn caller(app: &App, actor: &Actor, route: &Route) -> Result<(Caller, Option<Tenant>), ApiError> {
+    let subject_of =
+        if route.accepts_finished_worker { State::subject_or_finished_worker } else { State::subject };
+    let known = |state: &State, _| subject_of(state, actor).map(|subject| (subject.caller, subject.tenant));
     let judge = || app.consensus.read(known);
     match judge() {
         Err(Refusal::Unauthenticated) => {

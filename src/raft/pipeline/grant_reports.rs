@@ -3,7 +3,7 @@
 //! The follower would otherwise learn of the grant only after the next append request. A report is an optimization:
 //! if it is lost, the follower wakes its waiter when it applies the entry.
 use crate::{clock, raft::transport::server::FollowUp};
-use ringfence_core::{Event, GrantedLease, Now, RuleExtent, RulesOfGrant, State};
+use ringfence_core::{Event, Features, GrantedLease, Now, RuleExtent, RulesOfGrant, State};
 use ringfence_protocol::{LeaseId, api::LeaseState};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -58,8 +58,9 @@ impl GrantReports {
 }
 
 fn report(state: &State, index: u64, lease: LeaseId, follower: &FollowUp) {
-    // The follower must renew such a lease before it signs a grant.
-    if state.is_uncollected(lease) {
+    // The follower must renew such a lease before it signs a grant. One of an earlier release would renew none.
+    let reports_uncollected = Features::at(state.level()).reports_uncollected_leases();
+    if state.must_collect_first(lease) || (state.is_uncollected(lease) && !reports_uncollected) {
         return;
     }
 

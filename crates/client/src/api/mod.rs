@@ -222,7 +222,7 @@ impl Api<'_> {
         let owned_here = key.is_none() && !wait.is_zero();
         let key = key.unwrap_or_else(fresh_key);
         let unwanted = owned_here.then(|| CancelOnDrop::new(self.0, lease.run, key.clone()));
-        let response = self.0.acquire_lease(lease, key).await.map(|acquired| acquired.response);
+        let response = self.0.acquire_lease(lease, key, None).await.map(|acquired| acquired.response);
         if let Some(unwanted) = unwanted {
             unwanted.disarm();
         }

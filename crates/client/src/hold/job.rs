@@ -1,6 +1,6 @@
 //! Jobs: an orchestrator reserves a job's write set, and a worker in another process takes it over.
 use super::{HeldLease, KeepAlive, LeaseView, Lost, Renewals, Timing, task};
-use crate::{ApiResponse, Call, Client, Error, response::decode, wait::millis};
+use crate::{ApiResponse, Call, Client, Error, clock::BootInstant, response::decode, wait::millis};
 use ringfence_protocol::{
     ErrorCode, Problem, RunId,
     api::{AcquireLease, Assignment, CreateAssignment, Run, TakeAssignment},
@@ -18,9 +18,19 @@ use tokio_util::sync::CancellationToken;
 /// The shortest and longest pause before asking again for a job that another worker holds.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
-/// The reason with which an attempt ends its run. It is unset unless the attempt has finished or paused its job.
-type Outcome = Arc<OnceLock<&'static str>>;
+/// The reason with which an attempt ends its run, or `None` if the cluster has ended that. It is unset unless the attempt
+/// has finished or paused its job.
+type Outcome = Arc<OnceLock<Option<&'static str>>>;
 const FAILED: &str = "failed";
+
+/// The job that a worker is to take.
+#[derive(Debug)]
+pub(crate) enum JobSource {
+    Assigned(RunId),
+    /// The worker assigns the job itself.
+    #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "only `JobBuilder::work` creates it"))]
+    New(Box<CreateAssignment>),
+}
 
 /// A job whose lease this process holds and renews. It [derefs](Deref) to a [`LeaseView`].
 ///
@@ -79,9 +89,7 @@ impl Client {
         keep: KeepAlive,
         wait: Duration,
     ) -> Result<TakenJob, Error> {
-        let (started, mut pause, mut terms) = (Instant::now(), PAUSES.0, terms.clone());
-        terms.strict = true;
-        terms.worker_name.get_or_insert_with(worker_name);
+        let (started, mut pause, terms) = (Instant::now(), PAUSES.0, worker_terms(terms));
         loop {
             let result = self.take(id, &terms, keep).await;
             match result.as_ref().err().and_then(Error::code) {
@@ -94,13 +102,46 @@ impl Client {
         }
     }
 
+    /// Like [`Self::take_when_free`]. A new job takes one request, unless it must wait.
+    pub(crate) async fn take_from(
+        &self,
+        source: JobSource,
+        terms: &TakeAssignment,
+        wait: Duration,
+    ) -> Result<TakenJob, Error> {
+        let id = match source {
+            JobSource::Assigned(id) => id,
+            JobSource::New(request) => match Box::pin(self.assign_and_take(&request, terms)).await {
+                // Each of the two requests has its own way to wait.
+                Err(error) if error.code() == Some(ErrorCode::WriteSetConflict) => {
+                    Box::pin(self.assign_job(&request)).await?.body.id
+                }
+                result => return result,
+            },
+        };
+        self.take_when_free(id, terms, KeepAlive::default(), wait).await
+    }
+
+    async fn assign_and_take(
+        &self,
+        request: &CreateAssignment,
+        terms: &TakeAssignment,
+    ) -> Result<TakenJob, Error> {
+        let timing = timing_of(terms, KeepAlive::default())?;
+        let mut request = request.clone();
+        (request.wait_ms, request.take) = (None, Some(worker_terms(terms)));
+
+        let reply = self.exchange(Call::post("/v1/assignments", &request)).await?;
+        let Assignment { id, run, .. } = decode(reply.response)?.body;
+        drop(self.failed_takes.begin(id));
+        let run =
+            run.ok_or_else(|| Error::Unreadable { status: 200, detail: "the job has no run".to_owned() })?;
+        self.keep_job(id, *run, reply.sent, terms, timing).await
+    }
+
     /// Takes over a job, and fences out any earlier worker. If the future is dropped, the job can be taken again at once.
     async fn take(&self, id: RunId, terms: &TakeAssignment, keep: KeepAlive) -> Result<TakenJob, Error> {
-        let mut limits = AcquireLease::new(Vec::new());
-        (limits.ttl_ms, limits.max_hold_ms, limits.stall_ms) =
-            (terms.ttl_ms, terms.max_hold_ms, terms.stall_ms);
-        let timing = Timing::new(&limits, keep).map_err(|error| Error::Invalid(error.to_string()))?;
-
+        let timing = timing_of(terms, keep)?;
         let take = self.failed_takes.begin(id);
         let reply = match self.exchange(Call::post(format!("/v1/assignments/{id}/take"), terms)).await {
             Ok(reply) => reply,
@@ -111,11 +152,22 @@ impl Client {
         };
         drop(take);
 
-        let run: Run = decode(reply.response)?.body;
+        self.keep_job(id, decode(reply.response)?.body, reply.sent, terms, timing).await
+    }
+
+    /// Starts to renew the lease of a job that a request has taken.
+    async fn keep_job(
+        &self,
+        id: RunId,
+        run: Run,
+        sent: BootInstant,
+        terms: &TakeAssignment,
+        timing: Timing,
+    ) -> Result<TakenJob, Error> {
         let view = run.leases.as_ref().and_then(|leases| leases.last()).and_then(|lease| {
             let stall = terms.stall_ms.map(Duration::from_millis);
-            let timed = (reply.sent, Duration::from_millis(lease.waited_ms));
-            LeaseView::granted(lease, stall, timed, timing.margin, self.link.clock.clone())
+            let timed = (sent, Duration::from_millis(lease.waited_ms));
+            LeaseView::granted(lease, stall, timed, timing.margin, None, self.link.clock.clone())
         });
         let client = run.token.as_deref().and_then(|token| self.with_token(token).ok());
         let (view, client) = view.zip(client).ok_or_else(|| Error::Unreadable {
@@ -140,6 +192,19 @@ impl Client {
         lease.authority().map_err(|_| Error::TooLate { lease: lease.id() })?;
         Ok(TakenJob { id, attempt, run, client, lease, outcome })
     }
+}
+
+fn worker_terms(terms: &TakeAssignment) -> TakeAssignment {
+    let mut terms = terms.clone();
+    terms.strict = true;
+    terms.worker_name.get_or_insert_with(worker_name);
+    terms
+}
+
+fn timing_of(terms: &TakeAssignment, keep: KeepAlive) -> Result<Timing, Error> {
+    let mut limits = AcquireLease::new(Vec::new());
+    (limits.ttl_ms, limits.max_hold_ms, limits.stall_ms) = (terms.ttl_ms, terms.max_hold_ms, terms.stall_ms);
+    Timing::new(&limits, keep).map_err(|error| Error::Invalid(error.to_string()))
 }
 
 fn worker_name() -> Reason {
@@ -186,7 +251,9 @@ async fn keep_run(
         Some(Lost::LimitReached) => "reached its time limit",
         Some(_) | None => FAILED,
     };
-    end_attempt(&client, run, outcome.get().unwrap_or(&failure)).await;
+    if let Some(reason) = outcome.get().copied().unwrap_or(Some(failure)) {
+        end_attempt(&client, run, reason).await;
+    }
     None
 }
 
@@ -195,6 +262,10 @@ impl TakenJob {
     #[must_use]
     pub const fn run(&self) -> &Run {
         &self.run
+    }
+
+    pub(crate) const fn job_id(&self) -> RunId {
+        self.id
     }
 
     /// Returns the number of this attempt, counted from 1.
@@ -229,10 +300,11 @@ impl TakenJob {
     pub(crate) async fn end_with(&self, action: &str, body: serde_json::Value) -> Result<(), Error> {
         self.lease.end(Lost::Released);
         let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &body);
-        let finished = self.client.send(call).await;
-        if finished.is_ok() {
+        let finished = self.client.ask::<Assignment>(call).await;
+        if let Ok(response) = &finished {
             self.client.failed_takes.remove(self.id);
-            self.outcome.get_or_init(|| if action == "pause" { "paused" } else { "finished" });
+            let reason = if action == "pause" { "paused" } else { "finished" };
+            self.outcome.get_or_init(|| (!response.body.has_ended_run).then_some(reason));
         }
         self.lease.give_up();
         finished.map(drop)

@@ -18,6 +18,7 @@ pub use deadline::local_deadline;
 pub(crate) use failed_takes::FailedTakes;
 pub(crate) use freeze::FREEZE_POLL;
 pub use held::{Ending, HeldLease};
+pub(crate) use job::JobSource;
 pub use job::TakenJob;
 pub use keeper::{Keeper, Renewals};
 pub(crate) use outdated::{GrantRenewals, wants_newer_grant};
@@ -35,6 +36,8 @@ const MAX_TTL_MS: u64 = 3_600_000;
 /// covers twice that.
 const MIN_MARGIN: Duration = Duration::from_millis(1);
 const MARGIN_SHARE: u32 = 1_000;
+/// The latest first deadline of a lease from the queue.
+const FIRST_DEADLINE: Duration = Duration::from_secs(10);
 /// Minimum interval between renewals.
 const MIN_RENEW_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -113,6 +116,8 @@ pub(crate) struct Timing {
     ttl: Duration,
     renew_every: Duration,
     margin: Duration,
+    /// The margin for the first deadline of a lease from the queue, or `None` if the holder must not start on that.
+    early_margin: Option<Duration>,
     grants: bool,
 }
 
@@ -123,6 +128,14 @@ impl Hold {
     /// [`TimingError`] with the violated constraint and its values.
     pub fn of(lease: AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
         Ok(Self { timing: Timing::new(&lease, keep)?, lease })
+    }
+
+    /// Makes a lease from the queue wait for its first renewal, so that its first grant lasts for the whole TTL.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn without_early_grant(mut self) -> Self {
+        self.timing.early_margin = None;
+        self
     }
 
     /// Returns the acquire request.
@@ -138,7 +151,9 @@ impl Timing {
             return Err(TimingError::Ttl { ttl_ms });
         }
         let ttl = effective_ttl(lease);
-        let margin = keep.margin.unwrap_or_else(|| (ttl / 20).max(Duration::from_millis(50)));
+        let margin_of =
+            |ttl: Duration| keep.margin.unwrap_or_else(|| (ttl / 20).max(Duration::from_millis(50)));
+        let (margin, early_margin) = (margin_of(ttl), Some(margin_of(ttl.min(FIRST_DEADLINE))));
         let renew_every = keep.renew_every.unwrap_or(ttl / 3);
         let least = (ttl / MARGIN_SHARE).max(MIN_MARGIN);
         if margin < least {
@@ -150,7 +165,7 @@ impl Timing {
         if ttl <= renew_every.saturating_mul(2).saturating_add(margin) {
             return Err(TimingError::TooSeldom { ttl, renew_every, margin });
         }
-        Ok(Self { ttl, renew_every, margin, grants: keep.grants })
+        Ok(Self { ttl, renew_every, margin, early_margin, grants: keep.grants })
     }
 
     /// Returns the maximum delay until the next renewal. `expires_in` is less than the TTL near the end of

@@ -51,7 +51,7 @@ impl Task {
             biased;
             () = self.owner.cancelled() => None,
             // Dropping it stops all attempts. The cluster rejects one that arrives after the cancellation.
-            acquired = self.client.acquire_lease(&self.request, self.key.clone()) => Some(acquired),
+            acquired = self.client.acquire_lease(&self.request, self.key.clone(), self.timing.early_margin) => Some(acquired),
         };
         let Some(acquired) = acquired else {
             self.withdraw().await;
@@ -80,10 +80,11 @@ impl Task {
 
     /// Creates the view of a granted lease, unless its deadline has passed.
     fn admit(&self, acquired: &Acquired) -> Result<LeaseView, Error> {
-        let Acquired { response, sent, waited } = acquired;
+        let Acquired { response, sent, waited, early_margin } = acquired;
         let (lease, clock) = (&response.body, self.client.link.clock.clone());
         let stall = self.request.stall_ms.map(Duration::from_millis);
-        let view = LeaseView::granted(lease, stall, (*sent, *waited), self.timing.margin, clock);
+        let view =
+            LeaseView::granted(lease, stall, (*sent, *waited), self.timing.margin, *early_margin, clock);
         let view = view.ok_or_else(|| Error::Unreadable {
             status: 201,
             detail: "the lease has no grant or fence".to_owned(),

@@ -319,17 +319,19 @@ impl LeaseView {
     }
 
     /// Creates the view for the response to a request that was sent at `sent`, and was queued for `waited`. Returns
-    /// `None` if the response lacks a fence or grant.
+    /// `None` if the response lacks a fence or grant. `first_margin` replaces `margin` until the first renewal.
     pub(crate) fn granted(
         lease: &Lease,
         stall: Option<Duration>,
         (sent, waited): (BootInstant, Duration),
         margin: Duration,
+        first_margin: Option<Duration>,
         clock: Arc<dyn Clock>,
     ) -> Option<Self> {
         let fence = lease.fence?;
         let authority = Authority { lease: lease.id, fence, grant: lease.grant.as_deref()?.into() };
-        let deadline = local_deadline(sent, waited, Duration::from_millis(lease.expires_in_ms), margin);
+        let expires_in = Duration::from_millis(lease.expires_in_ms);
+        let deadline = local_deadline(sent, waited, expires_in, first_margin.unwrap_or(margin));
         let ttl = Duration::from_millis(lease.ttl_ms);
         let held = LocalState::Held {
             deadline,

@@ -14,7 +14,12 @@ impl StrictJob {
     pub async fn env(&self) -> Result<Vec<(&'static str, String)>, JobError> {
         self.taken.authority()?;
         if !(self.is_adopting.load(Ordering::Relaxed) || self.is_resumed.load(Ordering::Relaxed)) {
-            self.record(HistoryEvent::Adopt(Nothing {})).await?;
+            // The cluster must know the running steps before another client writes for one.
+            let mut deferred = self.begins.disable().into_iter();
+            self.record_with_begin(HistoryEvent::Adopt(Nothing {}), deferred.next()).await?;
+            for further in deferred {
+                self.record_with_begin(HistoryEvent::Adopt(Nothing {}), Some(further)).await?;
+            }
             self.is_adopting.store(true, Ordering::Relaxed);
         }
 

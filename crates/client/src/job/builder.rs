@@ -84,7 +84,28 @@ impl JobBuilder {
         self
     }
 
+    /// Assigns the job and takes it in this process, with one request unless it must wait. See [`Client::work_on`].
+    ///
+    /// ```no_run
+    /// # use ringfence_client::{Client, reqwest};
+    /// # async fn example(client: Client) -> anyhow::Result<()> {
+    /// let worker = client.new_job("ship-7", "orders/7").work(reqwest::Client::builder());
+    /// worker.with(async |_job| anyhow::Ok(())).await
+    /// # }
+    /// ```
+    #[cfg(feature = "reqwest")]
+    pub fn work(self, http: reqwest::ClientBuilder) -> super::WorkerBuilder {
+        let client = self.client.clone();
+        let source = self.into_request().map(|request| crate::hold::JobSource::New(Box::new(request)));
+        super::WorkerBuilder::new(client, source, http)
+    }
+
     async fn assign(self) -> Result<RunId, Error> {
+        let client = self.client.clone();
+        Ok(client.assign_job(&self.into_request()?).await?.body.id)
+    }
+
+    fn into_request(self) -> Result<CreateAssignment, Error> {
         let (write_set, pool) = self.write_set.entries()?;
         let mut request = CreateAssignment::new(parse("job name", &self.name)?, write_set);
         (request.pool, request.workers) = (pool, self.workers);
@@ -93,7 +114,7 @@ impl JobBuilder {
         if let Some(scopes) = &self.allow {
             request.allow = Some(scopes.iter().map(|scope| parse_scope(scope)).collect::<Result<_, _>>()?);
         }
-        Ok(self.client.assign_job(&request).await?.body.id)
+        Ok(request)
     }
 }
 

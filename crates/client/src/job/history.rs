@@ -30,6 +30,7 @@ impl StrictJob {
     /// # Errors
     /// Fails if this attempt has called a step, or if a guarded service that has writes of the job is unreachable.
     pub async fn resume(&self) -> Result<Resumed<'_>, JobError> {
+        self.begins.stop("a job uses either steps or `resume`, so remove one of them")?;
         self.record(HistoryEvent::Resume(ResumeJob::default())).await?;
         self.is_resumed.store(true, Ordering::Relaxed);
         Ok(Resumed { worker: self, job: self.settle().await? })

@@ -91,18 +91,30 @@ pub(super) fn lookup_batches<'a>(job: &StrictJob, history: &'a [HistoryEntry]) -
 impl StrictJob {
     /// Compares the history with the records of the guarded services, reports the differences, and returns the result.
     pub(super) async fn settle(&self) -> Result<AssignedJob, JobError> {
-        let job = self.moves.translate_job(self.taken.client().job_after_reports(self.id).await?);
+        let job = self.observe(self.taken.client().job_after_reports(self.id).await?);
+        Ok(if self.report_differences(&job.history).await? { self.read().await? } else { job })
+    }
+
+    /// Like [`Self::settle`], before the job ends. Returns `None` if the worker knew the history, and all of it stands.
+    pub(super) async fn settle_at_end(&self) -> Result<Option<AssignedJob>, JobError> {
+        self.begins.stop("await it before the job ends")?;
+        let Some(history) = self.known.history() else { return self.settle().await.map(Some) };
+        Ok(if self.report_differences(&history).await? { Some(self.read().await?) } else { None })
+    }
+
+    /// Returns whether a guarded service's records differ from the history.
+    async fn report_differences(&self, history: &[HistoryEntry]) -> Result<bool, JobError> {
         self.moves.set_unreachable(None);
 
         let mut has_changed = false;
-        for entries in lookup_batches(self, &job.history) {
+        for entries in lookup_batches(self, history) {
             let findings = self.findings(&entries).await?;
             if !findings.is_empty() {
                 self.record(HistoryEvent::Report(findings)).await?;
                 has_changed = true;
             }
         }
-        Ok(if has_changed { self.read().await? } else { job })
+        Ok(has_changed)
     }
 
     async fn findings(&self, entries: &[&HistoryEntry]) -> Result<Vec<WriteFinding>, JobError> {

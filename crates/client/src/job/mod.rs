@@ -19,11 +19,13 @@ mod adoption;
 mod advice;
 mod approval;
 mod builder;
+mod deferral;
 mod error;
 mod first_write;
 mod freeze;
 mod history;
 mod invocation;
+mod known;
 mod lookup;
 mod manage;
 mod moves;
@@ -51,7 +53,7 @@ pub use worker::{Job, WorkerBuilder};
 pub use write::JobWrite;
 
 use crate::{
-    Call, Client, Error, Exchange, KeepAlive, LeaseView, SendError, TakenJob, reads::TaskReads,
+    Call, Client, Error, Exchange, LeaseView, SendError, TakenJob, hold::JobSource, reads::TaskReads,
     retry::check_outside,
 };
 use bytes::Bytes;
@@ -62,6 +64,7 @@ use ringfence_protocol::{
         AssignedJob, BeginStep, EndStep, FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome,
         HistoryUpdate, Json, ResolveStep, TakeAssignment, UpdateHistory,
     },
+    idempotency::IdempotencyKey,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
@@ -102,6 +105,8 @@ pub struct StrictJob {
     sent_parts: Mutex<BTreeMap<String, Vec<route::Part>>>,
     /// The steps that this attempt is running, or that have returned.
     called: Mutex<BTreeSet<Reason>>,
+    begins: deferral::DeferredBegins,
+    known: known::KnownEntries,
     reads: step_reads::JobReads,
     refusals: refused::Refusals,
     pending: pending::PendingApprovals,
@@ -182,15 +187,31 @@ impl Client {
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
+        self.take_strict_job(JobSource::Assigned(id), terms, wait, routing, moved, http).await
+    }
+
+    async fn take_strict_job<F>(
+        &self,
+        source: JobSource,
+        terms: &TakeAssignment,
+        wait: Duration,
+        routing: Option<&[&str]>,
+        moved: &[(&str, &str)],
+        http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
+    ) -> Result<StrictJob, JobError>
+    where
+        F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
+    {
         let (is_routing_declared, moves) = (routing.is_some(), Arc::new(moves::Moves::new(moved)?));
         let routing = route::RoutingNames::new(routing.unwrap_or_default()).ok_or_else(|| {
             invalid("`routing` must list names of headers or query parameters, such as `X-Pool`")
         })?;
-        let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
+        let taken = self.take_from(source, terms, wait).await?;
         Box::pin(taken.wait_while_frozen()).await?;
 
         let mut job = StrictJob {
-            id,
+            id: taken.job_id(),
+            known: known::KnownEntries::of(&taken),
             taken,
             http: Box::new(move |request| Box::pin(http(request))),
             sequence: AtomicU64::new(1),
@@ -200,6 +221,7 @@ impl Client {
             moves,
             sent_parts: Mutex::default(),
             called: Mutex::default(),
+            begins: deferral::DeferredBegins::default(),
             reads: step_reads::JobReads::default(),
             refusals: refused::Refusals::default(),
             pending: pending::PendingApprovals::default(),
@@ -234,11 +256,11 @@ impl Client {
         sequence: u64,
         event: HistoryEvent,
     ) -> Result<HistoryUpdate, Error> {
-        let call = Call::renewal(
-            format!("/v1/assignments/{id}/history"),
-            &UpdateHistory { sequence, event, begin: None },
-        );
-        Ok(self.ask(call).await?.body)
+        self.send_event(id, &UpdateHistory { sequence, event, begin: None }).await
+    }
+
+    async fn send_event(&self, id: RunId, update: &UpdateHistory) -> Result<HistoryUpdate, Error> {
+        Ok(self.ask(Call::renewal(format!("/v1/assignments/{id}/history"), update)).await?.body)
     }
 }
 
@@ -431,12 +453,17 @@ impl StrictJob {
         self.called().remove(step);
         // This fails if the step is not running.
         self.record(HistoryEvent::End(EndStep::new(step.clone(), None, None))).await.ok();
+        self.begins.remove(step);
     }
 
     async fn begin_step(&self, call: StepCall) -> Result<HistoryUpdate, JobError> {
         let step = call.begin.step.clone();
         let is_first_call = self.called().insert(step.clone());
-        let result = self.record_begin(call).await;
+        let result = match self.begins.defer(&call.begin, self.next_sequence()) {
+            Ok(true) => self.unrecorded_entry(&step),
+            Ok(false) => self.record_begin(call).await,
+            Err(error) => Err(error.into()),
+        };
 
         let problem = if let Err(JobError::Cluster(error)) = &result { error.problem() } else { None };
         let is_rejected = problem.is_some_and(|it| {
@@ -448,9 +475,20 @@ impl StrictJob {
             self.called().remove(&step);
         } else if is_rejected {
             // A retry from a checkpoint would otherwise take the second use of the name for a replay.
-            self.record(HistoryEvent::Repeat(step)).await?;
+            let deferred = self.begins.get(&step);
+            self.record_with_begin(HistoryEvent::Repeat(step), deferred).await?;
         }
         result
+    }
+
+    /// Stands for the response to a deferred `begin`, which the cluster would reject if the lease were lost.
+    fn unrecorded_entry(&self, step: &Reason) -> Result<HistoryUpdate, JobError> {
+        self.taken.authority()?;
+        let mut entry = HistoryEntry::default();
+        // No request is sent under this key. It has the length of the real one, for the check of a request's size.
+        (entry.name, entry.key) =
+            (Some(step.clone()), IdempotencyKey::derived(&["step"]).as_str().to_owned());
+        Ok(HistoryUpdate { entry: Some(entry), ..HistoryUpdate::default() })
     }
 
     async fn end_step(
@@ -521,8 +559,9 @@ impl StrictJob {
     /// Returns `outcome_unknown` if a step's write is still unknown, and `invalid_transition` with the field `redo` if a
     /// restore has lost a write. See also [`TakenJob::finish`].
     pub async fn finish(self) -> Result<(), JobError> {
-        let job = self.settle().await.map_err(advise_to_stop)?;
-        if !job.attempts.last().is_some_and(|attempt| attempt.is_resumed) {
+        if let Some(job) = self.settle_at_end().await.map_err(advise_to_stop)?
+            && !job.attempts.last().is_some_and(|attempt| attempt.is_resumed)
+        {
             self.warn_of_leftovers(&job);
         }
         self.taken.finish().await.map_err(|error| advise_to_stop(error.into()))
@@ -548,7 +587,7 @@ impl StrictJob {
     }
 
     async fn request_pause(&self, approvals: &[ApprovalId]) -> Result<(), JobError> {
-        self.settle().await?;
+        self.settle_at_end().await?;
         let mut body = ringfence_protocol::api::PauseAssignment::default();
         body.approvals = approvals.to_vec();
         Ok(self.taken.end_with("pause", serde_json::json!(body)).await?)
@@ -562,20 +601,53 @@ impl StrictJob {
         self.called.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn next_sequence(&self) -> u64 {
+        self.sequence.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Sends an event, with the `begin` of its step if that is deferred.
     async fn record(&self, event: HistoryEvent) -> Result<HistoryUpdate, Error> {
-        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        let send = || self.taken.client().update_history(self.id, sequence, event.clone());
+        let begin = self.begins.of_event(&event).map(|deferred| deferred.begin);
+        self.send_update(UpdateHistory { sequence: self.next_sequence(), event, begin }).await
+    }
+
+    /// Records an event that does not come from a deferred step, but for which the cluster must know of it.
+    async fn record_with_begin(
+        &self,
+        event: HistoryEvent,
+        deferred: Option<deferral::Deferred>,
+    ) -> Result<HistoryUpdate, Error> {
+        let sequence = deferred.as_ref().map_or_else(|| self.next_sequence(), |deferred| deferred.sequence);
+        self.send_update(UpdateHistory { sequence, event, begin: deferred.map(|deferred| deferred.begin) })
+            .await
+    }
+
+    async fn send_update(&self, request: UpdateHistory) -> Result<HistoryUpdate, Error> {
+        let send = || self.taken.client().send_event(self.id, &request);
 
         // The cluster recognizes the sequence number, so a second copy shows what became of the first.
         let update = match send().await {
             Err(error) if error.problem().is_none_or(|problem| problem.status >= 500) => send().await,
             result => result,
         };
-        Ok(self.moves.translate_update(update?))
+        let update = update.map(|update| self.moves.translate_update(update));
+
+        self.known.note(update.as_ref().ok());
+        if let (Ok(_), Some(begin)) = (&update, &request.begin) {
+            self.begins.remove(&begin.step);
+        }
+        update
     }
 
     async fn read(&self) -> Result<AssignedJob, Error> {
-        Ok(self.moves.translate_job(self.taken.client().job(self.id).await?.body))
+        Ok(self.observe(self.taken.client().job(self.id).await?.body))
+    }
+
+    /// Takes note of the job as the cluster has returned it.
+    fn observe(&self, job: AssignedJob) -> AssignedJob {
+        self.begins.observe(&job);
+        self.known.invalidate();
+        self.moves.translate_job(job)
     }
 
     /// Records an event that the cluster may reject until the outcome of an unknown write has been determined.

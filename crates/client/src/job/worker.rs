@@ -3,7 +3,8 @@ use super::{
     JobError, JobWrite, StepCall, StrictJob, call_of, invalid, moves::Moves, require_entry, rerunnable_call,
 };
 use crate::{
-    Client, Error, Http, LeaseView, Lost, TakenJob, guarded, reads::RunReads, wait::millis, write_set::parse,
+    Client, Error, Http, LeaseView, Lost, TakenJob, guarded, hold::JobSource, reads::RunReads, wait::millis,
+    write_set::parse,
 };
 use futures_util::future::BoxFuture;
 use reqwest_middleware::{Middleware, Next, RequestBuilder};
@@ -51,21 +52,12 @@ impl Client {
     /// # }
     /// ```
     pub fn work_on(&self, id: RunId, http: reqwest::ClientBuilder) -> WorkerBuilder {
-        let terms = TakeAssignment::default();
-        WorkerBuilder {
-            client: self.clone(),
-            id,
-            http,
-            terms,
-            name: None,
-            wait: DEFAULT_WAIT,
-            routing: None,
-            moved: Vec::new(),
-        }
+        WorkerBuilder::new(self.clone(), Ok(JobSource::Assigned(id)), http)
     }
 }
 
-/// A job that is taken when it is awaited. [`Client::work_on`] returns it.
+/// A job that is taken when it is awaited. [`Client::work_on`] and [`JobBuilder::work`](super::JobBuilder::work)
+/// return it.
 ///
 /// See [`Client::take_job`] for its errors.
 ///
@@ -75,7 +67,7 @@ impl Client {
 #[must_use = "the job is not taken until it is awaited"]
 pub struct WorkerBuilder {
     client: Client,
-    id: RunId,
+    source: Result<JobSource, Error>,
     http: reqwest::ClientBuilder,
     terms: TakeAssignment,
     name: Option<String>,
@@ -85,6 +77,15 @@ pub struct WorkerBuilder {
 }
 
 impl WorkerBuilder {
+    pub(super) fn new(
+        client: Client,
+        source: Result<JobSource, Error>,
+        http: reqwest::ClientBuilder,
+    ) -> Self {
+        let terms = TakeAssignment::default();
+        Self { client, source, http, terms, name: None, wait: DEFAULT_WAIT, routing: None, moved: Vec::new() }
+    }
+
     /// Sets how long to wait while another worker holds the job. Default: a minute.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
@@ -213,7 +214,7 @@ impl WorkerBuilder {
         let moved: Vec<_> = self.moved.iter().map(|(old, new)| (old.as_str(), new.as_str())).collect();
         let strict = self
             .client
-            .take_job_with_moved(self.id, &self.terms, self.wait, routing.as_deref(), &moved, send)
+            .take_strict_job(self.source?, &self.terms, self.wait, routing.as_deref(), &moved, send)
             .await?;
         let http = http.with(RefuseOldAddresses(Arc::clone(&strict.moves)));
         let http = http.with(CountReads(Arc::clone(&strict.reads_sent)));

@@ -1,5 +1,5 @@
 //! The reservation of a job's write set, with or without a wait.
-use super::{QUEUED, Wait, clamped, millis};
+use super::{Followed, QUEUED, Wait, clamped, millis};
 use crate::{
     call::Call,
     client::Client,
@@ -61,7 +61,7 @@ impl Wait<'_> {
             status: QUEUED,
             detail: "the queued job has no reservation".to_owned(),
         })?;
-        if let Some(reply) = self.follow(reservation, response.body.id, blocking, None).await? {
+        if let Followed::Blocked(reply) = self.follow(reservation, response.body.id, blocking, None).await? {
             return decode(reply.response);
         }
         response.raw = serde_json::json!(response.body).to_string().into();

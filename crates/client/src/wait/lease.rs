@@ -1,5 +1,5 @@
 //! The acquisition of a lease, with or without a wait.
-use super::{QUEUED, Wait, clamped, in_doubt, is_transient, millis};
+use super::{Followed, QUEUED, Wait, clamped, in_doubt, is_transient, millis};
 use crate::{
     call::{Call, fresh_key},
     client::Client,
@@ -27,12 +27,19 @@ pub(crate) struct Acquired {
     pub(crate) response: ApiResponse<Lease>,
     pub(crate) sent: BootInstant,
     pub(crate) waited: Duration,
+    /// Set if the lease came with a poll, and so may have only its first deadline.
+    pub(crate) early_margin: Option<Duration>,
 }
 
 impl Acquired {
     fn read(reply: Reply) -> Result<Self, Error> {
         let response = decode::<Lease>(reply.response)?;
-        Ok(Self { waited: Duration::from_millis(response.body.waited_ms), response, sent: reply.sent })
+        Ok(Self {
+            waited: Duration::from_millis(response.body.waited_ms),
+            response,
+            sent: reply.sent,
+            early_margin: None,
+        })
     }
 
     /// Presents the renewal of a queued lease as the response to the request that began at `started`.
@@ -45,16 +52,20 @@ impl Acquired {
         }
         (response.status, response.replayed, response.key_warning) =
             (201, queued.replayed, queued.key_warning);
-        Ok(Self { response, sent: renewal.sent, waited: Duration::ZERO })
+        Ok(Self { response, sent: renewal.sent, waited: Duration::ZERO, early_margin: None })
     }
 }
 
 impl Client {
     /// Acquires a lease. If the future is dropped or the outcome is unknown, `key` is the caller's to cancel.
+    ///
+    /// A caller that renews the lease itself passes `early_margin`, the safety margin for a first deadline. It can then get
+    /// the lease before that has its whole TTL.
     pub(crate) async fn acquire_lease(
         &self,
         request: &AcquireLease,
         key: IdempotencyKey,
+        early_margin: Option<Duration>,
     ) -> Result<Acquired, Error> {
         let limit = clamped(request.wait_ms);
         if limit.is_zero() {
@@ -64,7 +75,7 @@ impl Client {
         let wait = Wait::new(self, limit);
         tokio::select! {
             biased;
-            acquired = Box::pin(wait.for_lease(request, key, limit)) => acquired,
+            acquired = Box::pin(wait.for_lease(request, key, limit, early_margin)) => acquired,
             never = Box::pin(wait.report()) => match never {},
         }
     }
@@ -76,9 +87,10 @@ impl Wait<'_> {
         request: &AcquireLease,
         key: IdempotencyKey,
         limit: Duration,
+        early_margin: Option<Duration>,
     ) -> Result<Acquired, Error> {
         let started = self.client.link.clock.now();
-        let mut result = self.request_lease(request, &key, limit, started).await;
+        let mut result = self.request_lease(request, &key, limit, started, early_margin).await;
 
         while let Err(error) = &result
             && self.has_lost_position(error)
@@ -87,7 +99,7 @@ impl Wait<'_> {
             // The first key would replay its outcome. The caller does not know this one, and cannot cancel it.
             let key = fresh_key();
             let unwanted = CancelOnDrop::new(self.client, request.run, key.clone());
-            result = self.request_lease(request, &key, limit, started).await;
+            result = self.request_lease(request, &key, limit, started, early_margin).await;
             if !result.as_ref().is_err_and(Error::may_have_happened) {
                 unwanted.disarm();
             }
@@ -101,6 +113,7 @@ impl Wait<'_> {
         key: &IdempotencyKey,
         limit: Duration,
         started: BootInstant,
+        early_margin: Option<Duration>,
     ) -> Result<Acquired, Error> {
         let mut request = request.clone();
         request.wait_ms = Some(millis(limit));
@@ -110,16 +123,29 @@ impl Wait<'_> {
             return Acquired::read(reply);
         }
 
-        let queued = decode::<Lease>(reply.response)?;
+        let (sent, mut queued) = (reply.sent, decode::<Lease>(reply.response)?);
         let (lease, run) = (queued.body.id, queued.body.run);
         let (followed, extension) =
             self.client.credit_wait(run, self.follow(lease, run, blocking, Some(key))).await;
-        if let Err(error) = followed {
-            self.leave_if_overdue(lease, &error).await;
-            return Err(error);
-        }
+        let granted = match followed {
+            Ok(Followed::Polled(granted)) => granted,
+            Ok(Followed::Blocked(_)) => None,
+            Err(error) => {
+                self.leave_if_overdue(lease, &error).await;
+                return Err(error);
+            }
+        };
         if let Some(extension) = extension {
             drop(timeout(MAX_EXTENSION_DELAY, extension).await);
+        }
+
+        // The first deadline counts from the request, so after a long wait too little of it is left to start on.
+        if let Some((granted, margin)) = granted.zip(early_margin)
+            && self.client.link.clock.now().since(sent)
+                < Duration::from_millis(granted.expires_in_ms).saturating_sub(margin) / 2
+        {
+            queued.body = *granted;
+            return Ok(Acquired { response: queued, sent, waited: Duration::ZERO, early_margin });
         }
 
         // Only the first renewal gives the whole TTL. A deadline that counts from it is also free of the clocks' drift

@@ -16,7 +16,7 @@ use crate::{call::Call, client::Client, error::Error, response::Reply};
 use poller::PollOutcome;
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem, RunId,
-    api::{self, PollLeases, PolledLease, PolledLeases},
+    api::{self, Lease, PollLeases, PolledLease, PolledLeases},
     idempotency::IdempotencyKey,
     problem::EndReason,
 };
@@ -95,6 +95,14 @@ fn is_transient(error: &Error) -> bool {
     status == 429 || status >= 500
 }
 
+/// The way in which a waiter has learned that it holds its write set.
+enum Followed {
+    /// Has the lease if the poll has returned its first grant.
+    Polled(Option<Box<Lease>>),
+    /// The response to the blocking request that had to replace the polls.
+    Blocked(Box<Reply>),
+}
+
 /// One caller's polled wait, which can take several requests.
 struct Wait<'a> {
     client: &'a Client,
@@ -126,14 +134,14 @@ impl<'a> Wait<'a> {
 
     /// Waits until a queued request is granted.
     ///
-    /// `blocking` is that request without its preferences. Returns its response, if it had to replace the polls.
+    /// `blocking` is that request without its preferences.
     async fn follow(
         &self,
         lease: LeaseId,
         run: RunId,
         blocking: Call,
         key: Option<&IdempotencyKey>,
-    ) -> Result<Option<Reply>, Error> {
+    ) -> Result<Followed, Error> {
         self.waiter.send_replace(Some(lease));
         // The creator's token polls for all its runs together.
         let creator = self.client.as_creator_of(run);
@@ -151,11 +159,11 @@ impl<'a> Wait<'a> {
         };
 
         match outcome {
-            PollOutcome::Held => Ok(None),
+            PollOutcome::Held(lease) => Ok(Followed::Polled(lease)),
             PollOutcome::Ended(problem) => Err(refused(problem)),
             PollOutcome::Unsupported => {
                 let left = self.left().max(REQUEUE_DELAY);
-                self.client.exchange(blocking.waiting(left)).await.map(Some)
+                self.client.exchange(blocking.waiting(left)).await.map(Box::new).map(Followed::Blocked)
             }
         }
     }

@@ -7,7 +7,7 @@ use super::{is_transient, millis};
 use crate::{attempts::Step, backoff::jittered, call::Call, client::Client, error::Error, response::decode};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem,
-    api::{LeaseState, PollLeases, PolledLease, PolledLeases},
+    api::{EARLY_GRANT, Lease, LeaseState, PollLeases, PolledLease, PolledLeases},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +38,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The end of a waiter's polls.
 #[derive(Debug, Clone)]
 pub(super) enum PollOutcome {
-    Held,
+    /// Has the lease if the poll has returned its first grant.
+    Held(Option<Box<Lease>>),
     Ended(Box<Problem>),
     /// A proxy or the credential does not permit the poll. The original request will tell the outcome.
     Unsupported,
@@ -51,7 +52,7 @@ impl PollOutcome {
             return None;
         }
         if polled.state == LeaseState::Held {
-            return Some(Self::Held);
+            return Some(Self::Held(polled.granted.clone()));
         }
         Some(match &polled.error {
             Some(problem) if !matches!(problem.error, ErrorCode::NotFound | ErrorCode::Forbidden) => {
@@ -248,7 +249,8 @@ async fn send_poll(
     wait: Duration,
 ) -> Result<Option<Vec<PolledLease>>, Error> {
     let body = PollLeases::new(leases.iter().copied().collect(), millis(wait));
-    let mut attempts = client.attempts(Call::read_only_post(PATH, &body).waiting(wait))?;
+    let mut attempts =
+        client.attempts(Call::read_only_post(PATH, &body).prefer(EARLY_GRANT).waiting(wait))?;
     match attempts.step(Instant::now() + wait + RESPONSE_TIMEOUT).await {
         Step::Trouble => Ok(None),
         Step::Done(reply) => Ok(Some(decode::<PolledLeases>(reply?.response)?.body.results)),

@@ -59,6 +59,40 @@ async fn a_wait_of_hours_is_one_request_and_its_lease_is_renewed_first() {
     assert!(longest_gap(&cluster) < ms(5000));
 }
 
+/// Holds a lease with a TTL of an hour after a wait, and returns it with the paths of the requests so far.
+async fn hand_off(wait: Duration, takes_early_grant: bool) -> (PolledCluster, HeldLease, Vec<String>) {
+    let (cluster, client) = PolledCluster::start();
+    let mut request = request(DAY_MS);
+    (request.ttl_ms, cluster.state().early_ttl_ms) = (Some(3_600_000), Some(3_600_000));
+    let hold = Hold::of(request, KeepAlive::default()).unwrap();
+    let hold = if takes_early_grant { hold } else { hold.without_early_grant() };
+    let grant = async {
+        sleep(wait).await;
+        cluster.settle(0, Ok(()));
+    };
+    let (lease, ()) = tokio::join!(client.hold(hold), grant);
+    let paths = cluster.received("").into_iter().map(|request| request.path).collect();
+    (cluster, lease.unwrap(), paths)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_starts_on_the_grant_of_its_poll_and_renews_before_the_first_deadline() {
+    let (cluster, lease, paths) = hand_off(ms(1000), true).await;
+    assert_eq!(paths, ["/v1/leases", POLL]);
+    assert!((ms(8000)..ms(9000)).contains(&lease.remaining()), "{:?}", lease.remaining());
+
+    sleep(ms(5000)).await;
+    assert!(lease.remaining() > MINUTE * 50 && cluster.received("/renew").len() == 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_renews_first_after_a_long_wait_or_if_its_first_grant_must_last() {
+    for (wait_ms, takes_early_grant) in [(5000, true), (1000, false)] {
+        let (cluster, lease, _) = hand_off(ms(wait_ms), takes_early_grant).await;
+        assert!(lease.remaining() > MINUTE * 50 && cluster.received("/renew").len() == 1);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_short_wait_is_polled_and_its_lease_renewed_even_without_a_grant() {
     let (cluster, client) = PolledCluster::start();

@@ -11,6 +11,7 @@ mod attempts;
 mod attention;
 pub(crate) mod command;
 mod continuation;
+mod finished_workers;
 mod history;
 pub(crate) mod identity;
 mod kept;
@@ -336,7 +337,7 @@ impl State {
         }
     }
 
-    /// Finishes or pauses a job. The worker's run stays active, so that it can repeat this request after a lost response.
+    /// Finishes or pauses a job. The worker can repeat the request after a lost response.
     fn release_job(
         &mut self,
         context: &RequestContext,
@@ -399,6 +400,11 @@ impl State {
                 (RunState::Ended, text::JOB_FINISHED)
             };
             self.end_if_active(id, state, reason, apply);
+        }
+
+        // The first copy of a repeated request can be from before the level rose.
+        if matches!(release, Release::Finish { .. }) && self.features().ends_run_at_finish() {
+            self.end_if_active(worker, RunState::Ended, text::WORKER_FINISHED, apply);
         }
         Ok(Success { replayed, ..done(self.run_reply(id).expect("a job ID is evicted with its run")) })
     }

@@ -75,10 +75,25 @@ impl State {
         self.lessor.lease(lease).map(|record| record.write_set.len())
     }
 
-    /// Returns whether a lease must be renewed before a grant is signed for it.
+    /// Returns whether a lease from the queue still has its short first deadline.
     #[must_use]
     pub fn is_uncollected(&self, lease: LeaseId) -> bool {
         self.lessor.is_uncollected(lease)
+    }
+
+    /// Returns whether a lease must be renewed before any grant is signed for it, because its end would otherwise skip
+    /// its lock delay.
+    #[must_use]
+    pub fn must_collect_first(&self, lease: LeaseId) -> bool {
+        self.lessor.must_collect_first(lease)
+    }
+
+    /// Returns whether a poll can give the subject the grant of a lease. No client writes under a job's reservation or
+    /// an automatic lease.
+    #[must_use]
+    pub fn may_poll_grant(&self, subject: &Subject, lease: LeaseId) -> bool {
+        let is_reservation = self.lessor.owner_of(lease).is_some_and(|(_, run)| self.jobs.is_job_id(run));
+        self.owns_lease(subject, lease) && !is_reservation && !self.lessor.is_automatic(lease)
     }
 
     /// Returns one plus the number of earlier waiters in the longest queue that this one waits in.

@@ -10,6 +10,7 @@ use ringfence_protocol::{
 pub(crate) const RESTORED: &str = "restored from a backup";
 pub(crate) const TAKEN_OVER: &str = "another worker took the assignment";
 pub(crate) const JOB_FINISHED: &str = "the job finished";
+pub(crate) const WORKER_FINISHED: &str = "finished";
 pub(crate) const JOB_PAUSED: &str = "the job was paused";
 pub(crate) const JOB_ENDED: &str = "the assignment ended";
 pub(crate) const ASSIGNED_LEASE_ENDED: &str = "the lease of the assignment ended";

@@ -226,6 +226,10 @@ predicates! {
     SAFEGUARDS {
         /// A step that is unknown only because it has made no request runs again once it is declared rerunnable.
         fn reruns_unknown_steps;
+        /// Finishing a job also ends its worker's run.
+        fn ends_run_at_finish;
+        /// Every member can tell from a leader's report that a lease may still await its collection.
+        fn reports_uncollected_leases;
         /// A freeze has its principal, and a further one does not replace it.
         fn keeps_each_freeze;
         /// A command that finds its agent's run busy gets a further one, which shares the reads and the budgets.

@@ -1,7 +1,7 @@
 //! Request and response bodies for jobs.
-use super::WriteSetEntry;
+use super::{Run, WriteSetEntry};
 use crate::{ApprovalId, LeaseId, RunId, Scope, name::Reason};
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// Request body of `POST /v1/assignments`.
@@ -44,6 +44,9 @@ pub struct CreateAssignment {
     /// restore of a service's database has lost. Default: `false`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub redo: bool,
+    /// If set, the caller also takes the job with these terms, unless the response has the status 202.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub take: Option<TakeAssignment>,
 }
 
 impl CreateAssignment {
@@ -61,6 +64,7 @@ impl CreateAssignment {
             lifetime_ms: None,
             strict: true,
             redo: false,
+            take: None,
         }
     }
 }
@@ -145,12 +149,18 @@ pub struct Assignment {
     /// In a response with status 202, the waiting lease that will reserve the write set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<LeaseId>,
+    /// In the response to a request with `take`, the worker's run with its credential and its lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<Run>>,
+    /// Whether finishing the job has also ended the worker's run, as it does from feature level 18.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub has_ended_run: bool,
 }
 
 impl Assignment {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(id: RunId, job: Reason) -> Self {
-        Self { id, job, reservation: None }
+        Self { id, job, reservation: None, run: None, has_ended_run: false }
     }
 }

@@ -95,7 +95,8 @@ pub use policy::{
     RequiredBound, RuleCondition, StatementRule,
 };
 pub use poll::{
-    BATCH_POLL, MAX_DESCRIBED_LEASES, MAX_POLLED_LEASES, PollLeases, PolledLease, PolledLeases, WaitBlocker,
+    BATCH_POLL, EARLY_GRANT, MAX_DESCRIBED_LEASES, MAX_POLLED_LEASES, PollLeases, PolledLease, PolledLeases,
+    WaitBlocker,
 };
 pub use receipt_changes::{ChangeKind, MAX_LISTED_CHANGES, WrittenResource};
 pub use resource::{Holder, Resource, Waiter};

@@ -1,11 +1,13 @@
 //! Request and response bodies for polling several waiting leases at once.
-use super::LeaseState;
+use super::{Lease, LeaseState};
 use crate::{LeaseId, Problem, Reason, RunId, Scope};
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// The value of `Prefer` with which a client announces that it will poll a queued request with [`PollLeases`].
 pub const BATCH_POLL: &str = "batch-poll";
+/// The value of `Prefer` with which a waiter accepts a grant that ends at the lease's first deadline, and will renew it.
+pub const EARLY_GRANT: &str = "early-grant";
 /// Maximum number of leases in one poll.
 pub const MAX_POLLED_LEASES: usize = 1000;
 /// Maximum number of leases in a poll that sets `describe`.
@@ -52,8 +54,12 @@ pub struct PolledLeases {
 pub struct PolledLease {
     /// The lease.
     pub lease: LeaseId,
-    /// Its state. Renew a `held` lease to get its grant.
+    /// Its state. Renew a `held` lease to get its grant, unless `granted` has it.
     pub state: LeaseState,
+    /// Only with `Prefer: early-grant`: the held lease with its first grant. Count its `expires_in_ms` from when you sent
+    /// the request that queued it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub granted: Option<Box<Lease>>,
     /// If the state is `ended`, the error that a blocking request would have got.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
@@ -73,7 +79,15 @@ impl PolledLease {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(lease: LeaseId, state: LeaseState) -> Self {
-        Self { lease, state, error: None, queue_position: None, blocker: None, is_extended: false }
+        Self {
+            lease,
+            state,
+            granted: None,
+            error: None,
+            queue_position: None,
+            blocker: None,
+            is_extended: false,
+        }
     }
 }
 

@@ -14,7 +14,7 @@ from ._common.types import Json, PooledWriteSet, present, strings, write_set_fie
 from ._handles import AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Run, TakenLease
 from ._job import readiness, reservation
 from ._job.cancel import FailedTakes, cancel
-from ._job.ids import path_of
+from ._job.ids import checked, path_of
 from ._job.moves import Moves
 from ._job.takeover import Takeover
 from ._keys.route import RoutingNames
@@ -166,6 +166,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
     def take(
         self,
         assignment: str,
+        write_set: PooledWriteSet | None = None,
         *,
         ttl: Duration = 10,
         max_hold: Duration | None = None,
@@ -185,11 +186,13 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         before the job finishes, it looks up the job's writes at the guarded services.
 
         Args:
-            assignment: The ID that `assign_job` returned.
+            assignment: The ID that `assign_job` returned, or with `write_set` the job's name.
+            write_set: If given, the block also assigns the job, as `assign_job` does with its defaults. That
+                saves a request.
             ttl: As for `Run.lease`.
             max_hold: As for `Run.lease`.
             stall: As for `Run.lease`.
-            wait: Time to wait while another worker holds the job and renews its lease.
+            wait: Time to wait for `write_set`, and while another worker holds the job and renews its lease.
             attempt: The queue's own number for this attempt. A holder with a lower one is replaced at once.
             http: The client of httpx, httpx2 or requests for lookups, or a function from a URL to one. Pass
                 it if a service needs its own credentials or CA. Default: a plain client, with the credential
@@ -211,9 +214,14 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             WriteLost: On exit, if a restore of a service's database has lost a write.
         """
         request = millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall)
+        job: str | Json
+        if write_set is None:
+            job = checked(assignment)
+        else:
+            job = write_set_fields(write_set) | {"job": assignment, "strict": True}
         takeover = Takeover(
             self._root,
-            assignment,
+            job,
             request,
             attempt,
             http,

@@ -52,7 +52,12 @@ export interface AssignJobOptions {
 
 /** The options of `take`. */
 export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | "stallMs" | "signal"> {
-  /** Time to wait while another worker holds the job. Default: 60 s. */
+  /**
+   * If given, the first argument is the job's name, and `take` also assigns the job, as `assignJob` does with its
+   * defaults. That saves a request.
+   */
+  scopes?: PooledScopes;
+  /** Time to wait for `scopes`, and while another worker holds the job. Default: 60 s. */
   waitMs?: number;
   /**
    * The queue's own count of attempts, such as BullMQ's `job.attemptsStarted`. A worker that gave a lower number is
@@ -77,6 +82,16 @@ export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | 
    */
   moved?: Readonly<Record<string, string>>;
 }
+
+/** The request to take a job. */
+interface Taking {
+  terms: object;
+  deadline: number;
+  signal?: AbortSignal;
+}
+
+type WorkerRun = RunInfo & { token: string };
+type Taken = Reply<WorkerRun> & { jobId: string };
 
 export async function assignJob(
   client: Client,
@@ -107,17 +122,16 @@ export async function assignJob(
 
 export async function take<T>(
   client: Client,
-  jobId: string,
+  job: string,
   options: TakeOptions,
   work: Work<TakenLease, T>,
 ): Promise<T> {
-  const { fetch, routing, moved, ...terms } = options;
+  const { fetch, routing, moved, scopes, ...rest } = options;
   const moves = new Moves(moved);
   const declared = routing === undefined ? undefined : declare(routing);
-  const { body, sentAt } = await takeWhenFree(client, checkId(jobId), terms).catch(async (error) => {
-    await noteTakeError(client, jobId, error, { signal: options.signal });
-    throw error;
-  });
+  const { jobId, body, sentAt } = await (scopes === undefined
+    ? takeAssigned(client, checkId(job), takingOf(rest))
+    : assignAndTake(client, job, scopes, takingOf(rest)));
 
   client.failedTakes.add(jobId);
   const info = body.leases?.[0];
@@ -154,25 +168,57 @@ function workerName(): string {
   return given === "" ? `${hostname()}:${String(process.pid)}` : given;
 }
 
+function takingOf(options: Omit<TakeOptions, "fetch" | "routing" | "moved" | "scopes">): Taking {
+  const { ttlMs, maxHoldMs, stallMs, waitMs = 60_000, attempt, signal, ...rest } = options;
+  rejectUnknown(rest);
+  const limits = { ttl_ms: ttlMs, max_hold_ms: maxHoldMs, stall_ms: stallMs };
+  const terms = { ...limits, strict: true, queue_attempt: attempt, worker_name: workerName() };
+  return { terms, deadline: now() + checkDuration("waitMs", waitMs), signal };
+}
+
+async function assignAndTake(
+  client: Client,
+  name: string,
+  scopes: PooledScopes,
+  taking: Taking,
+): Promise<Taken> {
+  const { terms, deadline, signal } = taking;
+  const call = {
+    body: { job: name, ...writeSetFields(scopes), strict: true, take: terms },
+    key: randomUUID(),
+    signal,
+  };
+  try {
+    const { body, sentAt } = await client.session.send<{ id: string; run: WorkerRun }>(
+      "POST",
+      "/v1/assignments",
+      call,
+    );
+    return { jobId: body.id, body: body.run, sentAt };
+  } catch (error) {
+    if (!hasCode(error, "write_set_conflict") || now() >= deadline) throw error;
+  }
+
+  // Each of the two requests has its own way to wait.
+  const jobId = await assignJob(client, name, scopes, { waitMs: Math.max(0, deadline - now()), signal });
+  return takeAssigned(client, jobId, taking);
+}
+
+async function takeAssigned(client: Client, jobId: string, taking: Taking): Promise<Taken> {
+  try {
+    return { jobId, ...(await takeWhenFree(client, jobId, taking)) };
+  } catch (error) {
+    await noteTakeError(client, jobId, error, { signal: taking.signal });
+    throw error;
+  }
+}
+
 async function takeWhenFree(
   client: Client,
   jobId: string,
-  {
-    ttlMs,
-    maxHoldMs,
-    stallMs,
-    waitMs = 60_000,
-    attempt,
-    signal,
-    ...rest
-  }: Omit<TakeOptions, "fetch" | "routing" | "moved">,
-): Promise<Reply<RunInfo & { token: string }>> {
-  rejectUnknown(rest);
-  const deadline = now() + checkDuration("waitMs", waitMs);
-  const terms = { ttl_ms: ttlMs, max_hold_ms: maxHoldMs, stall_ms: stallMs };
-  const body = { ...terms, strict: true, queue_attempt: attempt, worker_name: workerName() };
-  const call = { body, key: randomUUID(), signal };
-
+  { terms, deadline, signal }: Taking,
+): Promise<Reply<WorkerRun>> {
+  const call = { body: terms, key: randomUUID(), signal };
   for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, MAX_TAKE_PAUSE_MS)) {
     try {
       return await client.session.send("POST", `/v1/assignments/${jobId}/take`, call);

@@ -146,7 +146,8 @@ export class Recorder {
   }
 
   async end(verb: "finish" | "pause", body?: object): Promise<void> {
-    await this.#call("POST", `/${verb}`, body);
+    const job = await this.#call<{ has_ended_run?: boolean }>("POST", `/${verb}`, body);
+    if (job.has_ended_run) this.lease.run.noteEnded();
   }
 
   /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */

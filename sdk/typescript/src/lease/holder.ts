@@ -114,7 +114,7 @@ export class Holder {
     this.#pendingKeys.add(key);
     try {
       reply = await this.session.send<LeaseInfo>("POST", "/v1/leases", call);
-      if (reply.body.state === "waiting") reply = await wait.forGrant(reply.body, request.grant);
+      if (reply.body.state === "waiting") reply = await wait.forGrant(reply, request.grant);
       return [this.keep(reply, options), reply.body];
     } catch (error) {
       this.#checkActive();

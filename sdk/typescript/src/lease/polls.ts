@@ -7,7 +7,7 @@
  */
 import { Busy, OutcomeUnknown, Unavailable } from "../common/errors.js";
 import { backoffMs, now, sleep, timerMs } from "../common/time.js";
-import type { Problem } from "../common/types.js";
+import type { LeaseInfo, Problem } from "../common/types.js";
 import { ForeignResponse } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
 
@@ -28,6 +28,8 @@ const PACE_MS = 250;
 export interface PolledLease {
   lease: string;
   state: "held" | "ended" | "waiting";
+  /** A held lease with its first grant. */
+  granted?: LeaseInfo;
   error?: Problem;
   queue_position?: number;
   blocker?: { run_name: string; scope: string };
@@ -165,6 +167,7 @@ export class Poller {
     const waitMs = Math.max(1, Math.ceil(endsAt - now()));
     const { body } = await this.session.send<{ results: PolledLease[] }>("POST", POLL_PATH, {
       body: { leases: [...new Set(waiters.map(({ lease }) => lease))], wait_ms: waitMs },
+      prefer: "early-grant",
       readOnly: true,
       waitMs,
       timeoutMs: PATIENCE_MS,

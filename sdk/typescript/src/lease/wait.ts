@@ -21,8 +21,19 @@ export interface WaitingRun {
   lifetime?: Lifetime;
 }
 
+/**
+ * Returns whether a lease has as much time left as it would have before any renewal. Its holder may block the event loop
+ * for half of the TTL at once, and no renewal would then be sent.
+ */
+function lastsLongEnough({ body, sentAt }: Reply<LeaseInfo>): boolean {
+  return sentAt + body.expires_in_ms - now() >= (2 / 3) * body.ttl_ms;
+}
+
 /** One caller's wait for a lease, which can take several requests. */
 export class Wait {
+  /** The lease, if a shared poll has returned it with its first grant. */
+  #early?: LeaseInfo;
+
   constructor(
     private readonly run: WaitingRun,
     private readonly scope: string,
@@ -44,10 +55,10 @@ export class Wait {
     if (this.leftMs > 0) warnMissedTurn(this.scope);
   }
 
-  /** Returns a queued lease once it is held. Only its first renewal gives it the whole TTL. */
-  async forGrant(queued: LeaseInfo, grant?: boolean): Promise<Reply<LeaseInfo>> {
+  /** Returns a queued lease once it is held. */
+  async forGrant(queued: Reply<LeaseInfo>, grant?: boolean): Promise<Reply<LeaseInfo>> {
     this.run.lifetime?.beginWait(this);
-    let lease = queued;
+    let lease = queued.body;
     while (lease.state === "waiting")
       lease = (await this.#pollTogether(lease)) ?? (await this.#pollAlone(lease));
     if (lease.abandoned) {
@@ -69,6 +80,9 @@ export class Wait {
 
     // This comes first, because the run's end can cut the renewed TTL short.
     await this.end();
+    const early = { body: lease, sentAt: queued.sentAt };
+    if (lease === this.#early && lastsLongEnough(early)) return early;
+
     const options = { body: { grant }, timeoutMs: this.#timeoutMs, urgent: true, signal: this.signal };
     const { body, sentAt } = await this.run.session.send<LeaseInfo>(
       "POST",
@@ -100,7 +114,8 @@ export class Wait {
         const outcome = await polled.outcome(Math.min(until, lifetime?.dueAt ?? Infinity), this.signal);
         if (outcome === "dropped") break;
         if (outcome?.error) throw fromProblem(outcome.error);
-        if (outcome) return { ...lease, state: "held" };
+        this.#early = outcome?.granted;
+        if (outcome) return this.#early ?? { ...lease, state: "held" };
         await lifetime?.creditIfDue(this.signal);
       }
       return undefined;

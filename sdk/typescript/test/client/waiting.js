@@ -66,6 +66,24 @@ describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
     assert.deepEqual(asked, Array(12).fill(MONTH_MS));
   });
 
+  for (const [options, renewals] of [
+    [{ ttlMs: 10_000 }, 0],
+    [{ ttlMs: 10_000, lockDelayMs: 1000 }, 1],
+    [{ ttlMs: 60_000 }, 1],
+  ]) {
+    it(`ends with ${renewals} renewals for ${JSON.stringify(options)}`, async (t) => {
+      const [scope, { client: own, sent }] = [newScope(), await throughProxy()];
+      const [first, run] = [await (await newRun(t)).lease(scope), await newRun(t, own)];
+      const held = run.lease(scope, { waitMs: 60_000, ...options });
+      await queued(scope, 1);
+      await first.release();
+
+      const lease = await held;
+      assert.equal(sent(`/v1/leases/${lease.id}/renew`).length, renewals);
+      assert.ok(lease.headers()["Ringfence-Grant"] && lease.remainingMs > options.ttlMs / 2);
+    });
+  }
+
   for (const status of [504, 524, 404]) {
     it(`keeps its position if a proxy fails a poll with ${status}`, async (t) => {
       const [scope, statuses] = [newScope(), [status]];
@@ -109,7 +127,7 @@ describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
     const [scope, { client: own, sent }] = [newScope(), await throughProxy()];
     const first = await (await newRun(t)).lease(scope);
     const runs = [await own.run("default"), await own.run("explicit", { lifetimeMs: 3_600_000 })];
-    const held = runs.map((run) => run.lease({ scope, mode: "shared" }, { waitMs: 60_000 }));
+    const held = runs.map((run) => run.lease({ scope, mode: "shared" }, { waitMs: 60_000, ttlMs: 60_000 }));
     await queued(scope, 2);
     await sleep(2000);
     await first.release();
@@ -203,7 +221,7 @@ describe("a place in the queue", { concurrency: 8, timeout: 120_000 }, () => {
       (path) => path.endsWith("/renew"),
       (_, response) => response.writeHead(409).end(JSON.stringify(problem)),
     );
-    const held = holdLease(own, scope);
+    const held = holdLease(own, scope, { ttlMs: 60_000 });
     await queued(scope, 1);
     await first.release();
     assert.ok((await held) > first.fence);

@@ -164,7 +164,10 @@ fn keep_alive(job: &Job) -> KeepAlive {
 fn hold(job: &Job, pool: &[WriteSetEntry]) -> Result<Hold, Failure> {
     let mut body = job.terms.to_request(job.run, job.scopes.clone(), pool.to_vec(), None);
     body.lock_delay_ms.get_or_insert(LOCK_DELAY_MS);
-    Hold::of(body, keep_alive(job)).map_err(|error| Failure::Usage(in_own_terms(&error.to_string())))
+    // RINGFENCE_GRANT is never replaced, so it must last for the whole TTL.
+    Hold::of(body, keep_alive(job))
+        .map(Hold::without_early_grant)
+        .map_err(|error| Failure::Usage(in_own_terms(&error.to_string())))
 }
 
 /// Repeats a request until an approver has admitted the run, if policy requires that.

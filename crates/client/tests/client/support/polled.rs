@@ -54,6 +54,8 @@ pub(crate) struct State {
     pub(crate) lacks_history: bool,
     /// Whether an ended wait is reported as abandoned.
     pub(crate) abandons: bool,
+    /// The TTL of the leases that a poll returns with their first grant, if it returns any.
+    pub(crate) early_ttl_ms: Option<u64>,
     pub(crate) hung_node: Option<&'static str>,
     pub(crate) is_down: bool,
     /// The time after which a proxy cuts a request.
@@ -133,7 +135,8 @@ impl PolledCluster {
             let request = self.state().waiters.get(number).map(|it| it.request.clone()).unwrap_or_default();
             lease.chosen = request["pool"][1]["scope"].as_str().map(|scope| scope.parse().unwrap());
             (lease.fence, lease.grant) = (Fence::new(7), Some("grant".to_owned()));
-            (lease.ttl_ms, lease.expires_in_ms) = (1000, 1000);
+            let ttl_ms = self.state().early_ttl_ms.unwrap_or(1000);
+            (lease.ttl_ms, lease.expires_in_ms) = (ttl_ms, ttl_ms);
         }
         lease
     }
@@ -192,6 +195,11 @@ impl PolledCluster {
             let state = if outcome.is_ok() { LeaseState::Held } else { LeaseState::Ended };
             let mut result = PolledLease::new(lease_id(number), state);
             result.error = outcome.err().map(problem);
+            if outcome.is_ok() && self.state().early_ttl_ms.is_some() {
+                let mut lease = self.lease(number, state);
+                lease.expires_in_ms = 10_000;
+                result.granted = Some(Box::new(lease));
+            }
             if let Some(error) = &mut result.error {
                 error.abandoned = self.state().abandons;
             }

@@ -69,3 +69,26 @@ fn the_level_of_an_earlier_release_stores_neither_a_name_nor_an_end() {
     assert_eq!(job.ends(), [None, None]);
     assert_eq!(job.view().attempts[1].worker_name, None);
 }
+
+#[test]
+fn a_finish_ends_the_run_which_can_then_only_repeat_it() {
+    for (level, ends_run) in [(level::HANDOFF, false), (level::SAFEGUARDS, true)] {
+        let mut job = Job::at_level(level);
+        let (id, replaced) = (job.id, job.worker);
+        job.take(Some(3)).unwrap();
+        let (run, worker) = (job.worker, Actor::Run(job.worker));
+        job.finish().unwrap();
+        assert_eq!(job.world.state.subject(&worker).is_err(), ends_run);
+
+        // The repetition is recognized even after the job has been assigned again.
+        job.assign(true).unwrap();
+        let finish = || RequestKind::Job(Box::new(JobRequest::Finish(id)));
+        job.ask_loaded(worker, None, finish()).unwrap();
+        assert_eq!(job.ask_loaded(Actor::Run(replaced), None, finish()), Err(Refusal::RunEnded(replaced)));
+
+        let end = |run| RequestKind::EndRun { run, revoke: false, reason: "finished".parse().unwrap() };
+        job.ask_loaded(worker, None, end(run)).unwrap();
+        assert_eq!(job.ask_loaded(worker, None, end(job.id)), Err(Refusal::RunEnded(run)));
+        job.world.state.check_invariants().unwrap();
+    }
+}

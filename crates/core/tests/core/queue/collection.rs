@@ -83,6 +83,17 @@ fn short_lease_needs_collection_only_for_its_lock_delay() {
 }
 
 #[test]
+fn only_a_lock_delay_rules_out_an_early_grant() {
+    for (lock_delay_ms, must_collect) in [(0, false), (1, true)] {
+        let mut stage = current_stage(3);
+        let (lease, ..) = hand_over(&mut stage, Terms { lock_delay_ms, ..LONG });
+        assert_eq!(stage.world.state.must_collect_first(lease), must_collect);
+        stage.renew(1, lease, None).unwrap();
+        assert!(!stage.world.state.must_collect_first(lease));
+    }
+}
+
+#[test]
 fn lease_without_a_wait_has_its_whole_ttl_at_once() {
     assert_eq!(current_stage(1).holds(0, &["a/b"], LONG).expires_in_ms, LONG.ttl_ms);
 }

@@ -38,8 +38,8 @@ MAX_RESULT_BYTES = 32 << 10
 class StrictJob:
     """The methods take a session, because a blocking client can write under an asynchronous lease."""
 
-    def __init__(self, lease: "Takeover", path: str, attempt: int, lookups: Lookups, moves: Moves) -> None:
-        self.lease, self.attempt = lease, attempt
+    def __init__(self, lease: "Takeover", path: str, labels: Json, lookups: Lookups, moves: Moves) -> None:
+        self.lease, self.attempt = lease, int(labels["strict_attempt"])
         self.undone_work: Json = {}
         """The fields of the request to finish that list the job's unapplied calls."""
         self.should_withdraw = False
@@ -53,6 +53,8 @@ class StrictJob:
         """Whether a write outside any step was refused."""
         self.entries: dict[str, Entry] = {}
         """The entries as the cluster last returned them, by key."""
+        self._has_all_changes = self.attempt == 1 and "history_incomplete" not in labels
+        """Whether every change to the history has been in the response to an event."""
         self.reads = JobReads(self)
         self.refusals = Refusals(self)
         self.calling: list[str] = []
@@ -85,6 +87,7 @@ class StrictJob:
         if self.moves:
             job = self.moves.job(job)
         self.begins.observe(job)
+        self._has_all_changes = False
         self.entries.update({entry.key: entry for entry in job.history})
         return job
 
@@ -98,7 +101,13 @@ class StrictJob:
             event={kind: to_json(event)},
             begin=deferred and to_json(deferred.begin),
         )
-        update = Update.parse(await self._send(session, Call("POST", f"{self._path}/history", body)))
+        try:
+            update = Update.parse(await self._send(session, Call("POST", f"{self._path}/history", body)))
+        except BaseException:
+            self._has_all_changes = False
+            raise
+        if not update.entry or update.reset:
+            self._has_all_changes = False
         if self.moves:
             update = self.moves.update(update)
 
@@ -188,8 +197,12 @@ class StrictJob:
             await session.io.sleep(POLL_S)
             job = await read_selected()
 
+        return await read_selected() if await self._report_differences(session, job.history) else job
+
+    async def _report_differences(self, session: Session, history: list[Entry]) -> bool:
+        """Return whether a guarded service's records differ from the history."""
         findings = []
-        for found in await self.routing.find(session, job.history, responses=False):
+        for found in await self.routing.find(session, history, responses=False):
             entry, record = found.entry, found.record
             if not (record or found.is_same_database):
                 self.debug("write %d stays %s, as another database may have it", entry.number, entry.outcome)
@@ -198,7 +211,16 @@ class StrictJob:
                 findings.append(entry.finding(kind, record.status if record else None, found.result.guard))
 
         await self.report(session, findings)
-        return await read_selected() if findings else job
+        return bool(findings)
+
+    def _known_history(self) -> list[Entry] | None:
+        """Return the history, unless the cluster may know more. An unfinished step can change unseen."""
+        entries = sorted(self.entries.copy().values(), key=lambda each: each.number)
+        is_final = all(
+            each.is_finished and not each.undoes and each.number == number
+            for number, each in enumerate(entries, 1)
+        )
+        return entries if self._has_all_changes and is_final else None
 
     async def responses(self, session: Session, entries: list[Entry]) -> dict[int, httpx.Response]:
         return await stored_responses(session, self.routing, entries)
@@ -263,7 +285,12 @@ class StrictJob:
 
     async def prepare_end(self, session: Session) -> JobRecord:
         """Report any write that a restore has lost, which keeps the cluster from ending the job."""
-        job = await self.settle(session)
+        if (history := self._known_history()) is None:
+            job = await self.settle(session)
+        elif await self._report_differences(session, history):
+            job = await self.read(session)
+        else:
+            job = JobRecord(history, may_be_incomplete=False, was_resumed=False, attention=None)
         self.begins.stop("wait for it before the job ends")
         return job
 

@@ -23,6 +23,7 @@ from .ids import path_of
 from .job import StrictJob
 from .lookup import Lookups
 from .moves import Moves
+from .reservation import reserve
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
@@ -53,7 +54,7 @@ class Takeover(LeaseState):
     def __init__(
         self,
         worker: Session,
-        job_id: str,
+        job: str | Json,
         request: Json,
         queue_attempt: int | None,
         http: Any,
@@ -61,9 +62,10 @@ class Takeover(LeaseState):
         moves: Moves,
         failed_takes: FailedTakes,
     ) -> None:
+        """`job` is the ID of an assigned job, or the request that assigns it."""
         super().__init__(RunState(worker, {}), request, worker.blocking)
-        self._path, self._queue_attempt = path_of(job_id), queue_attempt
-        self._job_id, self._failed_takes = job_id, failed_takes
+        self._job_id, self._assignment = (job, None) if isinstance(job, str) else ("", job)
+        self._queue_attempt, self._failed_takes = queue_attempt, failed_takes
         self._lookups, self._moves = Lookups(self, http, routing), moves
         self._name = ""
         self._outer: Takeover | None = None
@@ -81,6 +83,10 @@ class Takeover(LeaseState):
         return self._name
 
     @property
+    def _path(self) -> str:
+        return path_of(self._job_id)
+
+    @property
     def strict_job(self) -> StrictJob:
         if not self.run.job:
             raise InvalidRequest(_NOT_TAKEN)
@@ -89,10 +95,13 @@ class Takeover(LeaseState):
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
         if self.run.id:
             raise InvalidRequest(f"job {self.job!r} was already taken; call client.take() to take it again")
+        deadline = now() + wait_s
         try:
-            run, sent = await self._take_when_free(wait_s)
+            taken = await self._assign(self._assignment, wait_s) if self._assignment else None
+            run, sent = taken or await self._take_when_free(deadline)
         except BaseException as error:
-            await self._failed_takes.note_error(self.run.creator, self._job_id, error)
+            if self._job_id:
+                await self._failed_takes.note_error(self.run.creator, self._job_id, error)
             raise
 
         self._failed_takes.add(self._job_id)
@@ -115,11 +124,29 @@ class Takeover(LeaseState):
         self._outer = _TAKEN.get()
         _TAKEN.set(self)
 
-    async def _take_when_free(self, wait_s: float) -> Reply:
-        worker, deadline, pause_s = self.run.creator, now() + wait_s, MIN_PAUSE_S
-        request = self._request | present(
+    def _terms(self) -> Json:
+        return self._request | present(
             strict=True, queue_attempt=self._queue_attempt, worker_name=_worker_name()
         )
+
+    async def _assign(self, assignment: Json, wait_s: float) -> Reply | None:
+        """Assign the job, and return the worker's run if the same request could take it."""
+        worker, path = self.run.creator, "/v1/assignments"
+        try:
+            job, sent = await worker.send(Call("POST", path, assignment | {"take": self._terms()}, new_key()))
+        except Error as error:
+            if not wait_s or error.code not in ("write_set_conflict", "approval_pending"):
+                raise
+        else:
+            self._job_id = job["id"]
+            return Reply(job["run"], sent)
+
+        # Each of the two requests has its own way to wait.
+        self._job_id = await reserve(worker, path, assignment, wait_s, assignment["job"])
+        return None
+
+    async def _take_when_free(self, deadline: float) -> Reply:
+        worker, request, pause_s = self.run.creator, self._terms(), MIN_PAUSE_S
         while True:
             try:
                 return await worker.send(Call("POST", f"{self._path}/take", request, new_key()))
@@ -137,7 +164,7 @@ class Takeover(LeaseState):
                 "worker that has not been upgraded, or check its writes and use `assign_job` with a new name",
                 code="invalid_transition",
             )
-        return StrictJob(self, self._path, int(labels["strict_attempt"]), self._lookups, self._moves)
+        return StrictJob(self, self._path, labels, self._lookups, self._moves)
 
     async def release(self, check: bool = False) -> None:
         """With `check`, finish the job or raise. Otherwise, leave it to the next worker."""
@@ -169,7 +196,8 @@ class Takeover(LeaseState):
         job = self.strict_job
         await job.prepare_finish(self._session)
         body = present(withdraw=job.should_withdraw or None) | job.undone_work
-        await self._session.post(f"{self._path}/finish", body or None)
+        if (await self._session.post(f"{self._path}/finish", body or None)).get("has_ended_run"):
+            self.run.note_ended()
         self.outcome = "finished"
 
     async def _pause(self, approvals: list[str]) -> None:

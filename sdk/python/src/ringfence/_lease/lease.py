@@ -139,7 +139,8 @@ class LeaseState:
                 self.hold, process_exit.Release(session, cancel, self.release_at_exit, is_waiting=True)
             )
             reply = await session.send(Call("POST", "/v1/leases", body, key, headers))
-            self._keep(await wait.for_grant(reply))
+            # A lease that can outlive its process must not depend on a later renewal.
+            self._keep(await wait.for_grant(reply, needs_whole_ttl=not self.release_at_exit))
             process_exit.track(
                 self.hold, process_exit.Release(self.run.creator, self._revocation(), self.release_at_exit)
             )

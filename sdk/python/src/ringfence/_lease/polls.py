@@ -25,6 +25,7 @@ from .._transport.session import POLL_TIMEOUT_S, UNTRUSTED, Call, Nodes, Session
 from ..errors import Error, Unavailable
 
 POLL_PATH = "/v1/leases/poll"
+EARLY_GRANT = {"Prefer": "early-grant"}
 # The time after a deadline in which the cluster normally reports that the wait has ended.
 LATE_S = 2
 # The length of a single request's poll. Short polls detect a hung node, which closes no connection.
@@ -210,7 +211,9 @@ class Poller:
         body = {"leases": leases, "wait_ms": math.ceil(wait_s * 1000)}
         try:
             reply = await session.attempt(
-                Call("POST", POLL_PATH, body, poll_s=wait_s, abort=poll.abort), node, POLL_TIMEOUT_S
+                Call("POST", POLL_PATH, body, headers=EARLY_GRANT, poll_s=wait_s, abort=poll.abort),
+                node,
+                POLL_TIMEOUT_S,
             )
         except Error as error:
             if poll.abort.is_set or await session.replace_token(error, token):

@@ -106,6 +106,10 @@ class RunState:
     def ending(self, reason: str) -> Call:
         return Call("POST", f"/v1/runs/{self.id}/end", {"reason": reason}, new_key())
 
+    def note_ended(self) -> None:
+        """Note that the cluster has ended the run, so that `end` sends no request."""
+        self._owner_pid = None
+
     async def end(self, reason: str = "finished") -> None:
         if self._session:
             self.keeper.end_all("run_ended")

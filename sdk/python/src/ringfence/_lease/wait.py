@@ -20,6 +20,8 @@ class Wait:
     ) -> None:
         self._run, self._session, self._hold, self._lost = run, session, hold, lost
         self._deadline = now() + wait_s
+        self._early: Json | None = None
+        """The lease, if a shared poll has returned it with its first grant."""
 
     @property
     def left_s(self) -> float:
@@ -40,8 +42,8 @@ class Wait:
         if self._run.lifetime.end_wait(self):
             await self._run.lifetime.credit(self._session.blocking)
 
-    async def for_grant(self, reply: Reply) -> Reply:
-        """Return the lease of a response once it is held."""
+    async def for_grant(self, reply: Reply, needs_whole_ttl: bool = False) -> Reply:
+        """Return the lease of a response once it is held. From the queue, it can have a deadline of 10 s."""
         lease, sent = reply
         while lease["state"] == "waiting":
             self._run.lifetime.begin_wait(self)
@@ -56,11 +58,12 @@ class Wait:
 
         # This precedes the renewal, whose TTL the run's end can cut short.
         await self.end()
-        # A lease from the queue gets its whole TTL only with a renewal. After a slow response, that also
+        is_usable = lease is reply.body or (lease is self._early and not needs_whole_ttl)
+        # The deadline counts from the request. After a long wait or a slow response, only a renewal
         # establishes how much time is really left.
-        if lease is not reply.body or now() >= (sent + usable_until(lease, sent)) / 2:
-            return await self._renew(lease)
-        return reply
+        if is_usable and now() < (sent + usable_until(lease, sent)) / 2:
+            return Reply(lease, sent)
+        return await self._renew(lease)
 
     async def _poll_together(self, lease: Json) -> Json | None:
         """Return the lease once it is held, or `None` if the shared polls cannot serve it or are overdue."""
@@ -80,7 +83,8 @@ class Wait:
         if not waiter.result:
             return None
         if waiter.result["state"] == "held":
-            return {**lease, "state": "held"}
+            self._early = waiter.result.get("granted")
+            return self._early or {**lease, "state": "held"}
         error = from_problem(waiter.result["error"])
         if error.code == "run_ended":
             # A single poll reports this as the end of the lease.

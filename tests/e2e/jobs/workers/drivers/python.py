@@ -83,6 +83,7 @@ class Driver:
         http = new_http(command["headers"]) if "headers" in command else None
         lease = client.take(
             command["assignment"],
+            command.get("scope"),
             ttl=command["ttl_ms"] / 1000,
             wait=wait,
             attempt=command.get("attempt"),

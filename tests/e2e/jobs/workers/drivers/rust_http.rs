@@ -16,7 +16,13 @@ pub(crate) async fn attempt(client: Client, take: &Value) -> Result<Value, Failu
     let http = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0).default_headers(login);
     let millis = |name: &str| take[name].as_u64().map(Duration::from_millis);
 
-    let mut worker = client.work_on(text(&take["assignment"]).parse().expect("an assignment"), http);
+    let mut worker = match take["scope"].as_str() {
+        Some(scope) => {
+            let wait = millis("wait_ms").unwrap_or_default();
+            client.new_job(text(&take["assignment"]), scope).wait(wait).work(http)
+        }
+        None => client.work_on(text(&take["assignment"]).parse().expect("an assignment"), http),
+    };
     worker = worker.wait(millis("wait_ms").unwrap_or_default());
     if let Some(ttl) = millis("ttl_ms") {
         worker = worker.ttl(ttl);

@@ -24,7 +24,7 @@ function take(command) {
   return new Promise((taken, failed) => {
     const ended = clientOf(command).take(
       assignment,
-      { ttlMs, waitMs, attempt, routing, moved, fetch: signed },
+      { scopes: command.scope, ttlMs, waitMs, attempt, routing, moved, fetch: signed },
       (lease) =>
         new Promise((resolve) => {
           workers.set(command.worker, { lease, end: (result) => (resolve(result), ended) });
