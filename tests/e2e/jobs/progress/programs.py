@@ -207,16 +207,9 @@ class Loop(Program):
                 checked(response)
                 return
 
-            if conflict.rereads and self._is_bound_by_draft(task):
-                raise Failure("a read has not resolved the conflict")
             self._rejected.add(task.number)
             conflict.rereads = sorted({*conflict.rereads, *resources_in(response)})
             conflict.asks_for_etag |= "If-Match" in response.text
-
-    def _is_bound_by_draft(self, task: Task) -> bool:
-        """At the gateway, a draft's reads bind all later writes, until the next attempt runs it again."""
-        earlier = self.history.tasks.known[: task.number]
-        return self.is_job and bool(self.history.gateway) and any(each.kind == "draft" for each in earlier)
 
     def _read_again(self, task: Task, ticket: int, conflict: Conflict) -> tuple[Row, dict[str, str]]:
         self.driver.call("try", rereads=conflict.rereads)

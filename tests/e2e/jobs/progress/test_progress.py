@@ -100,3 +100,14 @@ def test_the_gateway_recovers_from_losses_behind_it(testbed: Testbed, style: str
 )
 def test_a_client_finishes_after_a_loss_behind_the_gateway_and_a_conflict(testbed: Testbed) -> None:
     check(testbed, Subject("python", "call", "lease", "upstream"), range(3, 8))
+
+
+@pytest.mark.long
+@pytest.mark.xfail(
+    raises=Violation,
+    strict=True,
+    reason="at the gateway, a draft binds later steps, whose 412 advises a read that cannot help",
+)
+def test_a_loop_finishes_after_a_draft_of_its_ticket_at_the_gateway(testbed: Testbed) -> None:
+    subject = Subject("python", "loop", "job", "gateway")
+    subject.play(History(testbed, 1, [], ["draft", "blind retry"], subject.via))
