@@ -475,7 +475,11 @@ impl From<Refusal> for Problem {
                 problem.field = Some("grant".to_owned());
                 problem.retry_after_ms = retry_after_ms.or(problem.retry_after_ms);
             }
-            Reason::OutdatedPolicy | Reason::Frozen { .. } => problem.field = Some("grant".to_owned()),
+            Reason::OutdatedPolicy => {
+                problem.field = Some("grant".to_owned());
+                problem.retry_after_ms = Some(0);
+            }
+            Reason::Frozen { .. } => problem.field = Some("grant".to_owned()),
             Reason::OutcomeUnknown => problem.state = Some(OperationState::Unknown),
             Reason::Unauthenticated(_)
             | Reason::InvalidPrecondition { .. }

@@ -42,7 +42,9 @@ def change_policy(shop, stock, row):
             def is_outdated():
                 position = HTTP.get(row.get("")["url"], auth=auth).headers[POSITION]
                 own = grant | {POSITION: position, "Idempotency-Key": uuid4().hex}
-                return HTTP.post(probe, json={"value": 1}, headers=own).status_code == 503
+                response = HTTP.post(probe, json={"value": 1}, headers=own)
+                assert not response.json().get("retry_after_ms"), "a renewal helps at once"
+                return response.status_code == 503
 
             wait_until("the guard knows the policy", is_outdated)
 

@@ -123,7 +123,7 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   if (refusal.policy) {
     const detail =
       "the policies have changed since this grant was signed; renew the lease, and retry with the new grant";
-    return new Rejection("busy", detail, { field: "grant" });
+    return new Rejection("busy", detail, { field: "grant", retry_after_ms: 0 });
   }
   const { error, state, lease, fence, newer } = refusal;
   const members: Record<string, unknown> = { state, lease, fence, current_fence: newer?.fence };

@@ -136,7 +136,7 @@ def from_verdict(verdict: Json) -> Rejection:
             "the policies have changed since this grant was signed; "
             "renew the lease, and retry with the new grant"
         )
-        return Rejection("busy", detail, field="grant")
+        return Rejection("busy", detail, field="grant", retry_after_ms=0)
     code = verdict["error"]
     if other := verdict.get("other_cluster"):
         advice = "the service's owner must adopt or discard its records"
