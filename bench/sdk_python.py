@@ -22,7 +22,7 @@ def renewal_requests(cluster: Cluster) -> int:
 
 
 def has_current_grant(lease: ringfence.Lease | ringfence.AsyncLease) -> bool:
-    payload = lease.headers()["Ringfence-Grant"].split(".")[1]
+    payload = lease.grant.split(".")[1]
     claims = json.loads(base64.urlsafe_b64decode(payload + "=="))
     return bool(claims["lease"] == lease.id and claims["exp"] > time.time())
 

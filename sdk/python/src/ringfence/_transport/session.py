@@ -324,11 +324,13 @@ class Session:
         deadline = now() + nodes.timeout_s + extra_s
         limit_s = POLL_TIMEOUT_S if call.poll_s else ATTEMPT_TIMEOUT_S
         patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), limit_s)
+        # A call that got its permit at the last moment would time out, and be in doubt for no reason.
+        reserve_s = patience_s / 5
         while True:
             pool = nodes.pool(self.blocking)
             permits = pool.permits_for(is_poll=call.poll_s > 0)
             try:
-                deadline = await _acquire(permits, deadline)
+                deadline = await _acquire(permits, deadline - reserve_s) + reserve_s
             except TimeoutError:
                 raise _final_error(call, _no_connection(), in_doubt, tls_failure) from None
 
