@@ -59,12 +59,25 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the job leaves the queue within seconds. It can still be reserved in that time.
     pub async fn assign_job(&self, request: &CreateAssignment) -> Result<ApiResponse<Assignment>, Error> {
-        let call = |wait_ms: Option<u64>| {
+        let call = |wait_ms: Option<u64>, redo: bool| {
             let mut request = request.clone();
-            (request.strict, request.wait_ms) = (true, wait_ms);
+            (request.strict, request.wait_ms, request.redo) = (true, wait_ms, redo);
             Call::renewal("/v1/assignments", &request)
         };
-        self.reserve(request.wait_ms, call).await
+        if !request.redo || request.wait_ms.unwrap_or(0) == 0 {
+            return self.reserve(request.wait_ms, |wait_ms| call(wait_ms, request.redo)).await;
+        }
+
+        // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long
+        // as it must to reopen the job, and the next one continues without `redo`.
+        match self.ask(call(Some(1), true)).await {
+            Err(error)
+                if matches!(error.code(), Some(ErrorCode::WriteSetConflict | ErrorCode::ApprovalPending)) =>
+            {
+                self.reserve(request.wait_ms, |wait_ms| call(wait_ms, false)).await
+            }
+            result => result,
+        }
     }
 
     /// Continues a job by any of its IDs, with its stored write set and options, waiting up to `wait` for the write set.

@@ -1,12 +1,15 @@
 //! The reservation of a job's write set, with or without a wait.
-use super::{Followed, QUEUED, Wait, clamped, millis};
+use super::{Followed, QUEUED, Wait, clamped, millis, refused};
 use crate::{
     call::Call,
     client::Client,
     error::Error,
     response::{ApiResponse, decode},
 };
-use ringfence_protocol::api::{Assignment, BATCH_POLL};
+use ringfence_protocol::{
+    ErrorCode, OperationState, Problem,
+    api::{Assignment, BATCH_POLL, RunState},
+};
 use std::time::Duration;
 
 impl Client {
@@ -22,11 +25,27 @@ impl Client {
         }
 
         let wait = Wait::new(self, limit);
-        tokio::select! {
+        let result = tokio::select! {
             biased;
             result = Box::pin(wait.for_job(limit, &call)) => result,
             never = Box::pin(wait.report()) => match never {},
+        };
+        match result {
+            Err(error) => Err(Box::pin(self.cancellation_behind(&error)).await.unwrap_or(error)),
+            reserved => reserved,
         }
+    }
+
+    /// Returns the error for a job that was canceled during its wait, of which the cluster reports only the ended run.
+    async fn cancellation_behind(&self, error: &Error) -> Option<Error> {
+        let run = error.problem().filter(|it| it.error == ErrorCode::RunEnded)?.run?;
+        if self.api().run(run).await.ok()?.body.state == RunState::Expired {
+            return None;
+        }
+        let detail = format!("the job {run} was canceled while it waited for its write set");
+        let mut problem = Problem::new(ErrorCode::AssignmentExpired, detail);
+        (problem.run, problem.state) = (Some(run), Some(OperationState::Canceled));
+        Some(refused(Box::new(problem)))
     }
 }
 

@@ -353,7 +353,7 @@ async fn a_write_waits_for_the_time_that_a_guard_names_before_it_spends_a_renewa
         let builder =
             Client::builder().node("http://node-0").token("secret").clock(Arc::new(FakeClock::new()));
         let client = builder.transport(Arc::new(Renewing(Memory::new(Cluster::new())))).build().unwrap();
-        let lease = client.start_run("work").await.unwrap().lease("doc/1").await.unwrap();
+        let lease = client.start_run("work").await.unwrap().lease("doc/1").ttl(ms(600_000)).await.unwrap();
         let mut http = lease.http(reqwest::Client::builder().no_proxy()).unwrap();
 
         let started = tokio::time::Instant::now();

@@ -50,7 +50,8 @@ async fn each_invocation_is_a_new_writer_with_its_own_first_read() {
     assert_eq!(sent[1], format!("{},writer={}", position(1), calls[0]));
     assert_eq!(sent[3], format!("{},writer={}", position(2), calls[2]));
     assert_eq!(sent[5], format!("{0},doc/1={0},reads=checked,writer={1}", position(3), calls[4]));
-    assert!(calls[0] != calls[2] && keys[1] != keys[3] && keys[3] != keys[5]);
+    assert!(calls[0] != calls[2] && keys[1] != keys[3]);
+    assert_eq!(keys[3], keys[5], "a proxy's copy of the write can have caused `busy`");
 }
 
 #[tokio::test]

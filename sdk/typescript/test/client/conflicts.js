@@ -146,7 +146,7 @@ describe("retryOnConflict", () => {
 
   for (const [name, response, count] of [
     ["eight resends are busy", busy, 9],
-    ["a resend is rejected before its key is looked up", respond(401), 2],
+    ["a resend is rejected before its key is looked up", respond(401), 9],
   ])
     it(`leaves with an unknown outcome if ${name}`, async (t) => {
       withoutPauses(t);

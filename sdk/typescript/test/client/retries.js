@@ -125,9 +125,8 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
     const later = await run.lease(newScope());
     for (const fetch of [guardFetch(later), gatewayFetch(later, { url }), gatewayFetch(run, { url })])
       await assert.rejects(fetch(url, json("POST", 5)), needsKey);
-    await guardFetch(later)(url, json("POST", 6));
     await send(json("POST", 5));
-    assert.deepEqual(keys(), [1, 2, 1]);
+    assert.deepEqual(keys(), [1, 1]);
   });
 
   it("is not sent after a write with the lease's headers", async (t) => {

@@ -26,6 +26,7 @@ SDKS = {
         lambda binaries: [binaries.example("job-driver")],
         # A write needs a `JobWrite`, which only a step or `resume` gives out. That value has the write's key,
         # so no request is matched to an earlier one by its content, or brings a key of its own.
+        # `take_job` has no form without a client for lookups.
         lacks=("once", "unnamed write", "resumed keys", "take without a client"),
     ),
 }

@@ -14,6 +14,7 @@ from harness.selection import in_ci
 
 from .driver import Crash
 from .marks import guard_only
+from .sdks import needs
 from .shop import GuardedShop
 
 pytestmark = guard_only
@@ -197,6 +198,7 @@ def test_step_can_fail_over_to_another_region_of_the_same_database_only(order, r
     assert router.shipments == (1, 0)
 
 
+@needs("take without a client")
 def test_resumed_write_that_no_lookup_can_reach_is_repeated_under_its_key(order, router):
     router.faults.append("lost response")
     with pytest.raises(OutcomeUnknown), order.take() as lease:

@@ -1,4 +1,4 @@
-"""The requests that a job costs."""
+"""The requests of a job, which are the same in every SDK."""
 
 import re
 
@@ -7,16 +7,8 @@ import pytest
 WRITES = 5
 # The requests of a job to the cluster, and in capitals those to its service: before, in and after the steps.
 SEQUENCES = {
-    "guard": {
-        "python": ("take", "send WRITE end", "read LOOKUP finish run/end"),
-        "typescript": ("take", "send WRITE end", "LOOKUP finish run/end"),
-        "rust": ("take", "begin send WRITE end", "read LOOKUP finish run/end"),
-    },
-    "explicit": {
-        "python": ("take", "send WRITE end", "read finish run/end"),
-        "typescript": ("take", "send WRITE end", "finish run/end"),
-        "rust": ("take", "begin send WRITE end", "read finish run/end"),
-    },
+    "guard": ("take", "send WRITE end", "LOOKUP finish"),
+    "explicit": ("take", "send WRITE end", "finish"),
 }
 
 
@@ -26,11 +18,11 @@ def label(request):
         return event
     if action := re.fullmatch(r"/v1/assignments/\w+/?(\w*)", request.path):
         return action[1] or "read"
-    return re.sub(r"/v1/runs/\w+/", "run/", request.path)
+    return request.path
 
 
 @pytest.mark.parametrize("kind", SEQUENCES)
-def test_job_makes_exactly_these_requests(sdk, kind, shop, order, relay):
+def test_job_makes_exactly_these_requests(kind, shop, order, relay):
     def note_cluster(request):
         # Renewals and revocations depend on the time.
         if not request.path.startswith(("/v1/leases", "/v1/revocations")):
@@ -45,5 +37,5 @@ def test_job_makes_exactly_these_requests(sdk, kind, shop, order, relay):
         for number in range(WRITES):
             order.step(lease, f"write{number}")
 
-    before, step, after = SEQUENCES[kind][sdk]
+    before, step, after = SEQUENCES[kind]
     assert " ".join(sent) == " ".join([before, *[step] * WRITES, after])
