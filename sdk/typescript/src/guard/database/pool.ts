@@ -1,5 +1,5 @@
 /** Views of a pool or a client, which a handler gets in place of the real one. */
-import type { Pool } from "pg";
+import type { Client, ClientBase, Pool } from "pg";
 
 /** Returns a view of an object in which some members are replaced. */
 export function overlay<T extends object>(target: T, members: object, traps?: ProxyHandler<T>): T {
@@ -7,6 +7,18 @@ export function overlay<T extends object>(target: T, members: object, traps?: Pr
     ...traps,
     get: (_, name): unknown => Reflect.get(Object.hasOwn(members, name) ? members : target, name),
   });
+}
+
+/**
+ * Returns a view of a client's `connection` whose socket cannot be destroyed. Prisma 8 does that to discard a client
+ * after one of the guard's errors, but the guard or a later request still uses the connection.
+ */
+export function sharedConnection(client: ClientBase): object | undefined {
+  // The native client has none.
+  const { connection } = client as Partial<Client>;
+  if (!connection?.stream) return connection;
+  const stream: object = overlay(connection.stream, { destroy: () => stream });
+  return overlay(connection, { stream });
 }
 
 export function poolView(pool: Pool, members: object): Pool {

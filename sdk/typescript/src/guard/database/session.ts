@@ -9,7 +9,7 @@ import { CommitGroup } from "./commit-group.js";
 import { asRejection, isFailedNowait, isServerError, isSetupError, raisedRefusal } from "./database.js";
 import { Listeners, unnamed } from "./leftovers.js";
 import { keepContext, withMark } from "./marks.js";
-import { overlay } from "./pool.js";
+import { overlay, sharedConnection } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
 import { asRole } from "./roles.js";
 import {
@@ -125,6 +125,7 @@ export class Session {
     const owner = {};
     return overlay(this.db as PoolClient, {
       ...this.#listeners.membersOf(owner),
+      connection: sharedConnection(this.db),
       query: (query: Query, ...rest: unknown[]) => this.#query(owner, unnamed(this.db, query), rest),
       release: () => {
         this.#listeners.release(owner);
