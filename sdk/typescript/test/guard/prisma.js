@@ -2,11 +2,8 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { migrate } from "ringfence/guard";
-// This client has its own copy of Prisma's runtime.
-import { PrismaClient as OutputClient } from "../../../../tests/e2e/guard/prisma/stack/node_modules/.prisma-output/index.js";
+import { execute, open, pg } from "../../../../tests/e2e/guard/prisma/stack/prisma.js";
 import { TABLES } from "../conformance/_notes.js";
-import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
-import { until } from "../support/wait.js";
 import { DELETION, assertDeletesOnceApproved, devicesPool } from "./support/devices.js";
 import {
   assertChecksPositions,
@@ -18,41 +15,53 @@ import {
 import { postgres } from "./support/postgres.js";
 import { idOf, serve } from "./support/service.js";
 
-const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
 const ignore = () => {};
 const fail = () => Promise.reject(new Error("no"));
+const notes = (db) => db.orm.public.Note;
+const update = (db, id, text = "agent") => notes(db).where({ id }).updateAndCount({ text });
+const pools = [];
+
+/** Returns a pool of Prisma's copy of `pg`. */
+function poolFor({ options }) {
+  pools.push(new pg.Pool({ ...options }).on("error", ignore));
+  return pools.at(-1);
+}
 
 /** `add(db, name)` inserts a note, and `names()` lists the committed ones. */
 async function service(t, step, route) {
-  const pool = new pg.Pool({ connectionString: postgres.url() });
+  const pool = poolFor(postgres.pool);
+  const prisma = open(pool);
   const handler = async (write, _command, req) =>
     (await step(served.guard.db(req, prisma, open), add, write)) ?? {};
   const served = await serve(t, { pool, route: { versioned: false, ...route }, handler });
-  t.after(() => pool.end());
-  const prisma = open(pool);
-  await prisma.$connect();
-  const add = (db, name) => db.note.create({ data: { id: served.id + name, version: 1, text: name } });
-  const query = { where: { id: { startsWith: served.id } }, orderBy: { id: "asc" } };
-  return { ...served, names: async () => (await prisma.note.findMany(query)).map((note) => note.text) };
+  const add = (db, name) => notes(db).create({ id: served.id + name, version: 1, text: name });
+  const own = notes(prisma).where((note) => note.id.like(`${served.id}%`));
+  return { ...served, names: async () => (await own.all()).map((note) => note.text).sort() };
 }
 
-describe("Prisma", { timeout: 300_000 }, () => {
+describe("Prisma 8", { timeout: 300_000 }, () => {
   before(async () => {
     await postgres.start();
     await migrate(postgres.pool);
     await postgres.pool.query(TABLES);
   });
-  after(() => postgres.close());
+  after(async () => {
+    await Promise.all(pools.map((pool) => pool.end()));
+    await postgres.close();
+  });
 
   async function transactions(prisma, add) {
-    await prisma.$transaction((tx) => add(tx, "undone").then(fail)).catch(ignore);
-    await prisma.$transaction([add(prisma, "twice"), add(prisma, "twice")]).catch(ignore);
-    await prisma.$transaction([add(prisma, "a"), add(prisma, "b")]);
-    await Promise.all([prisma.$transaction((tx) => add(tx, "c")), prisma.$transaction((tx) => add(tx, "d"))]);
+    await prisma.transaction((tx) => add(tx, "undone").then(fail)).catch(ignore);
+    await prisma.transaction(async (tx) => {
+      await add(tx, "a");
+      await tx.transaction((inner) => add(inner, "a")).catch(ignore);
+      await add(tx, "b");
+    });
+    await Promise.all([prisma.transaction((tx) => add(tx, "c")), prisma.transaction((tx) => add(tx, "d"))]);
     await add(prisma, "e");
   }
 
-  test("interactive and batch transactions commit or roll back by themselves", async (t) => {
+  test("transactions and savepoints commit or roll back by themselves", async (t) => {
     const { names, result } = await service(t, transactions);
     assert.deepEqual([await result(), await names()], ["204 created", ["a", "b", "c", "d", "e"]]);
   });
@@ -67,9 +76,9 @@ describe("Prisma", { timeout: 300_000 }, () => {
     }
   });
 
-  test("another isolation level fails the write", async (t) => {
+  test("another isolation level fails the write, and Prisma cannot close the guard's connection", async (t) => {
     const { names, put } = await service(t, async (prisma, add) => {
-      await prisma.$transaction((tx) => add(tx, "a"), { isolationLevel: "Serializable" }).catch(ignore);
+      await prisma.transaction((tx) => add(tx, "a"), { isolationLevel: "Serializable" }).catch(ignore);
       await add(prisma, "b");
     });
     assert.match((await put()).json.detail, /no isolation level/);
@@ -78,129 +87,90 @@ describe("Prisma", { timeout: 300_000 }, () => {
 
   test("a statement timeout is `busy`", async (t) => {
     const { result } = await service(t, async (prisma) => {
-      await prisma.$executeRaw`SET LOCAL statement_timeout = 50`;
-      await prisma.$executeRaw`SELECT pg_sleep(60)`;
+      await execute(prisma, "SET LOCAL statement_timeout = 50");
+      await execute(prisma, "SELECT pg_sleep(60)");
     });
     assert.equal(await result(), "503 busy");
   });
 
   test("concurrent handlers each read their own uncommitted row", async (t) => {
-    // The handlers resume in the same tick, in which Prisma would combine their reads.
+    const together = Promise.withResolvers();
     let arrivals = 0;
-    let resume;
-    const together = new Promise((resolve) => (resume = resolve));
     const { send } = await service(t, async (prisma, _, write) => {
       const id = idOf(write);
-      await prisma.note.create({ data: { id, version: 1, text: id } });
-      if (++arrivals === 5) resume();
-      await together;
-      return { body: (await prisma.note.findUnique({ where: { id } }))?.text };
+      await notes(prisma).create({ id, version: 1, text: id });
+      if (++arrivals === 5) together.resolve();
+      await together.promise;
+      return { body: (await notes(prisma).first({ id }))?.text };
     });
     const ids = Array.from({ length: 20 }, (_, index) => `concurrent-${index}`);
     assert.deepEqual(await Promise.all(ids.map(async (id) => (await send("PUT", `/items/${id}`)).json)), ids);
   });
 
   test("a client with its own pool and copy of pg cannot write for an agent", async (t) => {
-    const { agent, etag, id, options, person, text } = await serveNotes(t, {
-      work: (id, { text }) =>
-        prisma.$transaction((tx) => tx.note.updateMany({ where: { id }, data: { text } })),
+    const prisma = open(poolFor(await notesPool()));
+    const { agent, etag, id, person, text } = await serveNotes(t, {
+      work: (id, { text }) => prisma.transaction((tx) => update(tx, id, text)),
     });
-    const prisma = open(options);
-    t.after(() => prisma.$disconnect());
     assert.match((await agent(await etag())).json.detail, /outside a guarded write/);
     assert.deepEqual([(await person()).result, await text(id)], ["200 plain", "person"]);
   });
 
-  for (const [name, Client] of Object.entries({
-    "the default place": PrismaClient,
-    "`output`": OutputClient,
-  })) {
-    for (const first of ["person", "agent"]) {
-      test(`a client in ${name} keeps the batches of one tick apart, with the ${first}'s first`, async (t) => {
-        // Both handlers resume in the same tick, so that the context of the first would send both batches.
-        let resume;
-        const together = new Promise((resolve) => (resume = resolve));
-        let isWaiting = false;
-        const { agent, etag, id, options, person, sql, text } = await serveNotes(t, {
-          async work(id, { text, note = id }) {
-            if (isWaiting) setImmediate(resume);
-            isWaiting = true;
-            await together;
-            const update = () => prisma.note.updateMany({ where: { id: note }, data: { text } });
-            await prisma.$transaction([update(), update()]);
-          },
-        });
-        const prisma = new Client({ adapter: new PrismaPg(options) });
-        t.after(() => prisma.$disconnect());
-        await prisma.$connect();
-        const [own, version] = [`${id}-person`, await etag()];
-        await sql("INSERT INTO notes VALUES ($1, 'a')", own);
-
-        const senders = {
-          person: () => person({}, { text: "person", note: own }),
-          agent: () => agent(version),
-        };
-        const responses = { [first]: senders[first]() };
-        await until("the first handler waits", () => isWaiting);
-        for (const caller in senders) responses[caller] ??= senders[caller]();
-        assert.deepEqual(
-          [(await responses.agent).result, await text(id), (await responses.person).result, await text(own)],
-          ["500 unhandled", "a", "200 plain", "person"],
-        );
-      });
-    }
-  }
-
   test("a request's client recovers from a duplicate key, and reads after a rejected write", async (t) => {
-    const pool = new pg.Pool({ ...(await notesPool()).options });
     let client;
     const work = async (db, id, { fails }) => {
       client = db;
-      const code = await db.$executeRaw`INSERT INTO notes VALUES (${id})`.catch(({ code }) => code);
-      await db.note.updateMany({ where: { id }, data: { text: code } });
+      const state = await execute(db, "INSERT INTO notes VALUES ($1)", id).catch(({ sqlState }) => sqlState);
+      await update(db, id, state);
       if (fails) await fail();
     };
+    const pool = poolFor(await notesPool());
     const { edit, id } = await serveHandler(t, work, { open, pool, route: { atomic: true } });
-    t.after(() => pool.end());
     assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
-    assert.deepEqual(await client.$transaction([client.note.count({ where: { id } })]), [1]);
-    await assert.rejects(client.note.deleteMany({ where: { id } }), /not committed/);
-    assert.equal((await edit("agent")).outcome, "200 created: P2010");
+    assert.deepEqual(await notes(client).select("text").first({ id }), { text: "a" });
+    await assert.rejects(update(client, id), /not committed/);
+    assert.equal((await edit("agent")).outcome, "200 created: 23505");
+  });
+
+  test("the clients of two writes each run their own prepared statement", async (t) => {
+    const work = async (db, id, { column }) => {
+      const prepared = await db.prepare({}, () => notes(db).where({ id }).select(column).prepared.all());
+      return await prepared.query(db.runtime(), {});
+    };
+    const { edit, id } = await serveHandler(t, work, { open, pool: poolFor(await notesPool()) });
+    assert.deepEqual((await edit("agent", { column: "id" })).json, [{ id }]);
+    assert.deepEqual((await edit("agent", { column: "text" })).json, [{ text: "a" }]);
+  });
+
+  test("a client that looks for its contract's signature can write", async (t) => {
+    const warnings = [];
+    const log = { info: ignore, error: ignore, warn: (event) => warnings.push(event) };
+    const options = { open: (pool) => open(pool, { log }), pool: poolFor(await notesPool()) };
+    const { edit } = await serveHandler(t, (db, id) => update(db, id), options);
+    assert.equal((await edit("agent")).outcome, "200 created: agent");
+    assert.match(JSON.stringify(warnings), /SIGNATURE_MISSING/);
   });
 
   test("a request's client is checked against read positions", async (t) => {
-    const pool = new pg.Pool({ ...(await notesPool()).options });
-    await assertChecksPositions(t, { open, pool }, (db, id) =>
-      db.note.updateMany({ where: { id }, data: { text: "agent" } }),
+    await assertChecksPositions(t, { open, pool: poolFor(await notesPool()) }, (db, id) => update(db, id));
+  });
+
+  test("a transaction stops at its commit if its changes are stale", async (t) => {
+    await assertStopsAtCommit(t, { open, pool: poolFor(await notesPool()) }, (db, id) =>
+      db.transaction((tx) => update(tx, id)),
     );
-    t.after(() => pool.end());
   });
 
-  test("interactive and batch transactions stop at their commit if their changes are stale", async (t) => {
-    const pool = new pg.Pool({ ...(await notesPool()).options });
-    const update = (db, id) => db.note.updateMany({ where: { id }, data: { text: "agent" } });
-    await assertStopsAtCommit(t, { open, pool }, (db, id) => db.$transaction((tx) => update(tx, id)));
-    // Prisma sends a batch of one statement without a transaction.
-    await assertStopsAtCommit(t, { open, pool }, (db, id) =>
-      db.$transaction([update(db, id), update(db, id)]),
-    );
-    t.after(() => pool.end());
+  test("a dry run ends at the commit of a transaction", async (t) => {
+    const work = (db, id) =>
+      db.transaction(async (tx) => {
+        for (const statement of DELETION) await execute(tx, statement, id);
+      });
+    await assertDeletesOnceApproved(t, { open, pool: poolFor(await devicesPool()), work });
   });
 
-  test("a dry run ends at the commit of an interactive or a batch transaction", async (t) => {
-    const pool = new pg.Pool({ ...(await devicesPool()).options });
-    const statements = (db, id) => DELETION.map((statement) => db.$executeRawUnsafe(statement, id));
-    for (const commit of [
-      (db, id) => db.$transaction((tx) => Promise.all(statements(tx, id))),
-      (db, id) => db.$transaction(statements(db, id)),
-    ]) {
-      await assertDeletesOnceApproved(t, { open, pool, work: async (db, id) => void (await commit(db, id)) });
-    }
-    t.after(() => pool.end());
-  });
-
-  test("a guard's pool from a second copy of pg fails the write", async (t) => {
-    const { edit } = await serveHandler(t, (db) => db.note.count(), { open });
-    assert.match((await edit("agent")).json.detail, /npm dedupe/);
+  test("a guard's pool from a second copy of pg carries the write", async (t) => {
+    const { edit } = await serveHandler(t, (db, id) => update(db, id), { open });
+    assert.equal((await edit("agent")).outcome, "200 created: agent");
   });
 });

@@ -37,7 +37,12 @@ def read_again_after_the_edit() -> None:
     """The second read does not excuse a price that is built on the first."""
     path = create(ann)
     with new_run() as (lease, connect), connect() as bot:
-        after_the_next_read(bot, lambda: (double_as_ann(path), bot.get(path)))
+
+        def edit_and_read() -> None:
+            double_as_ann(path)
+            bot.get(path)
+
+        after_the_next_read(bot, edit_and_read)
         lease.retry_on_conflict(discount, bot, path)
 
 

@@ -1,1 +1,1 @@
-"""The TypeScript guard with Prisma. `scripts/setup prisma` installs it into `stack`."""
+"""The TypeScript guard with Prisma 8 and 7. `scripts/setup prisma` installs both into `stack`."""

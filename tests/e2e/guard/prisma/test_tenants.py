@@ -6,7 +6,7 @@ import pytest
 
 from harness import REPOSITORY
 
-STACKS = ["Express Prisma", "Express pg", "Express Drizzle", "Fastify pg", "Hono pg"]
+STACKS = ["Express Prisma", "Express Prisma7", "Express pg", "Express Drizzle", "Fastify pg", "Hono pg"]
 
 
 @pytest.mark.parametrize(

@@ -3,10 +3,10 @@
 import importlib
 import json
 import subprocess
-import sys
 
 import pytest
 
+from gateway.presets.github_stripe_support import installed
 from harness import REPOSITORY
 from harness.process import environment
 
@@ -44,7 +44,7 @@ def run(*command, env=None):
 def test_openapi_python_client(cluster, tmp_path, monkeypatch):
     (tmp_path / "config.yaml").write_text("post_hooks: []")
     options = "generate --path openapi.json --config config.yaml --meta none --output-path generated"
-    output = run(sys.executable, "-m", "openapi_python_client", *options.split())
+    output = run(installed("openapi", "bin/python"), "-m", "openapi_python_client", *options.split())
     assert "Unable to" not in output, output
     monkeypatch.syspath_prepend(tmp_path)
     package, models, acquire, show = (

@@ -3,7 +3,8 @@ import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import express from "express";
 import pg from "pg";
-import * as prisma from "../../conformance/_prisma.js";
+import * as prisma from "../../../../../tests/e2e/guard/prisma/stack/prisma.js";
+import * as prisma7 from "../../conformance/_prisma7.js";
 
 export const TABLES = `
   CREATE TABLE notes (id text PRIMARY KEY, version integer NOT NULL DEFAULT 0, text text NOT NULL DEFAULT '', tenant text);
@@ -15,8 +16,6 @@ export const TABLES = `
   GRANT ALL ON ALL TABLES IN SCHEMA public, ringfence TO app;
   GRANT ALL ON ALL SEQUENCES IN SCHEMA public, ringfence TO app`;
 export const SET_TENANT = "SELECT set_config('app.tenant', $1, $2)";
-
-const openPrisma = (pool) => new prisma.PrismaClient({ adapter: new prisma.PrismaPg(pool) });
 
 /**
  * A library has a `shared` client, or one for the connection that middleware has given the request. `edit` counts
@@ -45,7 +44,21 @@ export const LIBRARIES = {
   },
   Prisma: {
     driver: prisma.pg,
-    open: openPrisma,
+    open: prisma.open,
+    shared: true,
+    edit: (db, { id, label, tenant }, cache) =>
+      db.transaction(async (tx) => {
+        const { Edit, Note } = tx.orm.public;
+        await prisma.execute(tx, "SELECT set_config('app.tenant', $1, true)", tenant);
+        await prisma.execute(tx, "UPDATE notes SET version = version + 1 WHERE id = $1", id);
+        await cache();
+        await Edit.create({ note: label });
+        return (await Note.all()).length;
+      }),
+  },
+  Prisma7: {
+    driver: prisma7.pg,
+    open: (pool) => new prisma7.PrismaClient({ adapter: new prisma7.PrismaPg(pool) }),
     shared: true,
     async edit(db, { id, label, tenant, isInteractive }, cache) {
       const queries = (on) => [

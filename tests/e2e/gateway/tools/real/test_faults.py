@@ -32,7 +32,13 @@ AMBIGUOUS = {
 }
 FAULTS = REJECTIONS | AMBIGUOUS
 TOOL_ERROR = responds(result={"content": [], "isError": True, "resultType": "complete"})
-SETUPS = ["typescript1-old stdio", "typescript2-new http", "python-old http", "python-new http"]
+SETUPS = [
+    "typescript2-old stdio",
+    "typescript1-old stdio",
+    "typescript2-new http",
+    "python-old http",
+    "python-new http",
+]
 
 
 @pytest.fixture(params=in_ci(SETUPS, SETUPS[0]))

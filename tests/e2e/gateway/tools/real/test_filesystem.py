@@ -68,7 +68,7 @@ def test_two_direct_servers_lose_edits(connect, notes, background):
 def test_edits_through_two_replicas_are_all_kept(
     make_gateway, config, agent, tenant, notes, background, transport
 ):
-    clients = ("python-new", "typescript1-old")
+    clients = ("python-new", "typescript2-old")
     hosts = [agent(make_gateway(config), "notes", client, transport) for client in clients]
     assert edit_concurrently(background, hosts, notes / "plan.txt") == list(range(EDITS))
     assert operations(tenant) == [("notes/all", "edit_file", "succeeded")] * EDITS
@@ -90,7 +90,7 @@ def test_a_direct_stale_write_overwrites_the_other_agent(connect, notes):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
 def test_a_stale_write_is_rejected_with_advice_to_read_again(
     make_gateway, config, agent, notes, client, transport
 ):

@@ -72,7 +72,7 @@ def test_a_direct_call_that_is_repeated_after_a_timeout_commits_twice(connect, r
 
 
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
 def test_a_call_that_is_repeated_after_a_timeout_commits_once(
     make_gateway, config, agent, tenant, repository, background, client, transport
 ):

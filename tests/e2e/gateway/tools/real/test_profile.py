@@ -44,7 +44,7 @@ def profile(start, draft, notes):
     return start(draft("notes", filesystem(notes)))
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
 def test_a_host_gets_only_the_upstreams_tools_and_a_run_that_ends_with_it(profile, connect, notes, client):
     host = connect(profile.entry(), client)
     assert host.tools().keys() == connect(Endpoint(command=filesystem(notes))).tools().keys()
@@ -58,7 +58,7 @@ def test_a_host_gets_only_the_upstreams_tools_and_a_run_that_ends_with_it(profil
 
 
 def test_two_hosts_with_the_same_entry_are_two_agents(profile, connect, notes):
-    first, second = connect(profile.entry()), connect(profile.entry(), "typescript1-old")
+    first, second = connect(profile.entry()), connect(profile.entry(), "typescript2-old")
     plan = str(notes / "plan.txt")
     first.succeed("read_text_file", path=plan)
     second.succeed("write_file", path=plan, content="theirs\n")

@@ -36,7 +36,7 @@ const CLIENTS = {
   },
 
   mcp_http(lease) {
-    const { StreamableHTTPClientTransport } = require("@modelcontextprotocol/sdk/client/streamableHttp.js");
+    const { StreamableHTTPClientTransport } = require("@modelcontextprotocol/client");
     return toolOf(
       new StreamableHTTPClientTransport(new URL(`${gateway}/notes/mcp`), {
         fetch: ringfence.gatewayFetch(lease),
@@ -46,7 +46,7 @@ const CLIENTS = {
   },
 
   async mcp_stdio(lease) {
-    const { StdioClientTransport } = require("@modelcontextprotocol/sdk/client/stdio.js");
+    const { StdioClientTransport } = require("@modelcontextprotocol/client/stdio");
     return toolOf(
       new StdioClientTransport({ command: "ringfence", args: ["mcp"], env: await lease.env() }),
       lease,
@@ -55,7 +55,7 @@ const CLIENTS = {
 };
 
 async function toolOf(transport, { job: path }) {
-  const { Client } = require("@modelcontextprotocol/sdk/client/index.js");
+  const { Client } = require("@modelcontextprotocol/client");
   const host = new Client({ name: "worker", version: "1" });
   hosts.push(host);
   await host.connect(transport);

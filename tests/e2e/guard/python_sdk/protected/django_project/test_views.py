@@ -4,8 +4,9 @@ import json
 import uuid
 from unittest import mock
 
+import django
 import pytest
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.db import DatabaseError, connection, connections, transaction
 from django.http import HttpResponse
 from django.test import TestCase, TransactionTestCase
@@ -19,6 +20,10 @@ from ringfence.guard import Guard
 from ringfence.guard._database.marks import unmarked
 from ringfence.guard.django import connect, etag, guarded
 from ringfence.testing import local_grants
+
+# Unlike its ASGI handler, Django 4.2's test client sends `request_started` from a thread of its own.
+if django.VERSION < (5,):
+    mock.patch("django.test.client.sync_to_async", lambda function, **_: sync_to_async(function)).start()
 
 
 def agent(request):

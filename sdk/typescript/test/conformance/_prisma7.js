@@ -1,4 +1,4 @@
-// Prisma and the copy of `pg` that it uses. `scripts/setup prisma` installs them.
+// Prisma 7 and the copy of `pg` that it uses. `scripts/setup prisma` installs them.
 import { createRequire } from "node:module";
 
 const require = createRequire(new URL("../../../../tests/e2e/guard/prisma/stack/", import.meta.url));
