@@ -64,7 +64,8 @@ class Takeover(LeaseState):
     ) -> None:
         """`job` is the ID of an assigned job, or the request that assigns it."""
         super().__init__(RunState(worker, {}), request, worker.blocking)
-        self._job_id, self._assignment = (job, None) if isinstance(job, str) else ("", job)
+        self._job_id = job if isinstance(job, str) else ""
+        self._assignment = None if isinstance(job, str) else job
         self._queue_attempt, self._failed_takes = queue_attempt, failed_takes
         self._lookups, self._moves = Lookups(self, http, routing), moves
         self._name = ""
