@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, slice};
 /// The changes that make a lease's grant that of one gateway request.
 #[derive(Debug)]
 pub(crate) enum WriteGrant {
-    /// A copy of the write, with its private scope if the guard has a say in the approval.
+    /// A copy of the write, with the private scope through which a lookup can fence it out.
     Copy(Option<Decision>, Option<Scope>),
     /// A lookup. It has only private scopes, so its fence supersedes the earlier copies and nothing else.
     Lookup(Fence, Vec<Scope>),
@@ -94,10 +94,11 @@ impl Decision {
             (false, None) if state.is_counted(operation.id) => {
                 let policies = state.policies_within_budget(operation);
                 let mut waived = operation.further_actions.clone();
-                if guard.is_some() {
+                let has_say = state.guarded_attempt(operation.id).is_some();
+                if has_say {
                     waived.extend(policies.iter().flat_map(|it| free_row_actions(it, operation)));
                 }
-                let policies = policies.filter(|_| guard.is_none());
+                let policies = policies.filter(|_| !has_say);
                 Some(Self::Counted(rule(&waived, false)?, policies.map(Box::new)))
             }
             (false, _) => None,

@@ -543,6 +543,18 @@ BEGIN
         WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> of_lease);
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.rising_scopes(of_cluster text, of_tenant text, entries jsonb, of_fence bigint, candidates text[]) RETURNS text[]
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT entry.s FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint)
+        LEFT JOIN LATERAL ringfence.marks_at(of_cluster, of_tenant, ARRAY[entry.s]) AS mark ON NOT is_announced
+        WHERE entry.s = ANY (candidates) AND CASE
+            WHEN entry.m = 'o' AND starts_with(entry.s, 'ringfence-job/op_') THEN false
+            WHEN CASE entry.m WHEN 'x' THEN exclusive WHEN 's' THEN shared ELSE optimistic END >= coalesce(entry.fence, of_fence) THEN false
+            ELSE entry.m = 'x' OR NOT ringfence.joins_holders(of_cluster, of_tenant, entry.s, entry.m, coalesce(entry.fence, of_fence)) END);
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.joins_holders(of_cluster text, of_tenant text, of_scope text, mode text, of_fence bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 DECLARE

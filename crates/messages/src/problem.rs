@@ -176,6 +176,7 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
                 WriteCause::OfCall(_, conflict) => {
                     problem.field = conflict.is_final().then(|| ringfence_protocol::CALL_HEADER.into());
                 }
+                WriteCause::Draft(_) => problem.field = Some(ringfence_protocol::CALL_HEADER.into()),
                 WriteCause::LeaseLost(lease, reason) => {
                     (problem.lease, problem.reason) = (Some(lease), Some(reason));
                 }

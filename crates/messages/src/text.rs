@@ -392,6 +392,17 @@ fn of_change(change: &UnseenChange, relation: &str) -> String {
 /// The other edit may forbid this one, so no advice says to make the same change again.
 const DECIDE: &str = "decide again";
 const REREAD: &str = "read it again and decide again";
+const REDRAFT: &str = "an earlier step's draft is outdated, so a read in this step cannot help; make that step \
+                       `rerunnable`, let it read the changed resource and retry the job";
+
+/// Returns the 412 for an HTTP write that a draft binds. The change comes last, because an operation's `detail` has
+/// room only for the advice.
+#[must_use]
+pub fn of_outdated_draft(change: &str) -> String {
+    format!(
+        "{REDRAFT}. If this step needs no draft, use `retry_on_conflict` with `uses_drafts` set to false. {change}"
+    )
+}
 
 fn reread(change: &UnseenChange) -> String {
     match &change.tools[..] {
@@ -466,6 +477,15 @@ fn of_write(refusal: &WriteRefusal) -> String {
             reread(change)
         ),
         WriteCause::OfCall(change, conflict) => of_call(change, *conflict),
+        WriteCause::Draft(change) => {
+            let described = of_change(change, "the draft does not have that change");
+            // An MCP tool cannot be called with `uses_drafts`.
+            if change.tools.is_empty() {
+                of_outdated_draft(&described)
+            } else {
+                format!("{REDRAFT}. {described}")
+            }
+        }
         WriteCause::OtherResponse(change) if !change.tools.is_empty() => format!(
             "{resource} has changed since this run read it; repeat exactly these calls, and {DECIDE}: {}. If a \
              tool's result changes by itself, the operator must set `unseen_changes = \"warn\"` for the server",

@@ -57,6 +57,7 @@ record_layout!(binary CallRecord {
         6 => positions since 15,
         7 => guard since 15,
         8 => invocation since 18,
+        9 => fencing since 18,
     }
 });
 

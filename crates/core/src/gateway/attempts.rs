@@ -43,11 +43,12 @@ impl State {
             status.operation.as_ref().and_then(|operation| operation.executor).filter(|_| may_send);
         let lease = executor.and_then(|executor| self.lessor.lease(executor.lease));
         let read_positions = lease.and_then(|_| self.gateway.captured_positions(id));
-        let guard = lease.and_then(|_| self.guarded_attempt(id));
+        let guard = lease.and_then(|_| self.terms_of_copy(id));
+        let drafted_resources = lease.and_then(|_| self.drafted_resources(id)).unwrap_or_default();
         let invocation = lease.and_then(|_| self.gateway.call(id)?.invocation);
         let is_conflict_final = invocation.is_some_and(|it| it.is_conflict_final);
         let fence = lease.map(|lease| lease.fence);
-        GatewayStatus { fence, read_positions, is_conflict_final, guard, ..status }
+        GatewayStatus { fence, read_positions, is_conflict_final, drafted_resources, guard, ..status }
     }
 
     pub(super) fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {
@@ -185,6 +186,7 @@ impl State {
                 );
             }
         });
+        self.record_fencing(id, is_resend, start.needs_grant);
         Ok(())
     }
 

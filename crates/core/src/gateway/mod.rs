@@ -10,6 +10,7 @@ mod claim;
 pub(crate) mod command;
 pub(crate) mod state;
 
+mod fencing;
 mod keys;
 mod ordering;
 mod results;

@@ -244,5 +244,9 @@ predicates! {
         fn explains_stale_deletions;
         /// A write of a whole object that was not compared with a draft's read does not make that read current.
         fn keeps_stale_pins;
+        /// A lookup can fence out the lost copies of every write to a guarded upstream.
+        fn fences_lost_copies;
+        /// The rejection of a write that a draft binds says so.
+        fn explains_outdated_drafts;
     }
 }

@@ -57,6 +57,10 @@ pub(super) fn of_problem(problem: &Problem) -> Reply {
         )
     });
     let advice = match problem.error {
+        // No read renews a job's draft.
+        ErrorCode::StaleVersion if problem.field.as_deref() == Some(ringfence_protocol::CALL_HEADER) => {
+            "Nothing was changed."
+        }
         ErrorCode::StaleVersion | ErrorCode::PreconditionRequired => {
             "Nothing was changed. Read the current content again with a read tool, using the same path or ID as in \
              this call, and then decide again. If the arguments change, use a new slot."

@@ -8,7 +8,7 @@ use crate::{
 use ringfence_protocol::{
     OperationState, Problem,
     api::Operation,
-    gateway::{AttemptOutcome, CAUSE, GatewayReport, GatewayStart, GatewayStatus},
+    gateway::{AttemptEffect, AttemptOutcome, CAUSE, GatewayReport, GatewayStart, GatewayStatus},
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -104,10 +104,10 @@ impl Write<'_> {
         let is_resend = self.is_in_doubt();
         let context = Context { call: pinned.as_ref().unwrap_or(self.context.call), ..self.context };
 
-        let (mut sent, mut is_approved) = (Sent::NOTHING, false);
+        let (mut sent, mut copy) = (Sent::NOTHING, None);
         if is_wanted
             && let Some(fence) = status.fence
-            && let Some(running) = status.operation
+            && let Some(running) = &status.operation
             && running.state == OperationState::Running
             && let Some(executor) = running.executor
             && required_lease.is_none_or(|lease| lease == executor.lease)
@@ -116,24 +116,19 @@ impl Write<'_> {
                 operation: operation.id,
                 executor,
                 fence,
-                grant: status.token,
+                grant: status.token.clone(),
                 is_approved: running.approval.is_some(),
                 is_command_known: status.guard.as_ref().is_some_and(|terms| terms.fingerprint.is_some()),
                 is_resend,
-                upstream_key: running.upstream_key,
-                read_positions: status.read_positions,
+                upstream_key: running.upstream_key.clone(),
+                read_positions: status.read_positions.clone(),
                 deadline,
             };
-            let may_send = match &status.guard {
-                Some(terms) => {
-                    Box::pin(self.look_up_guard(&attempt, terms, status.lookup_grant.as_deref())).await
-                }
-                None => true,
-            };
-            if may_send {
+            let is_held = status.guard.as_ref().is_some_and(|terms| terms.is_held) && !attempt.is_approved;
+            if !is_held || Box::pin(self.confirm_guard(&attempt, status.lookup_grant.as_deref())).await {
                 sent = connection.send(context, &attempt).await;
             }
-            is_approved = attempt.is_approved;
+            copy = Some(attempt);
         } else if is_wanted {
             debug!("the write is not sent: its attempt is not running under the lease that it needs");
         } else {
@@ -145,8 +140,14 @@ impl Write<'_> {
             sent = Sent::NOTHING;
         }
 
-        self.take_demand(&mut sent, &operation, is_approved);
-        let status = self.report(&operation, Some(attempt), &sent).await;
+        let mut is_conclusive = false;
+        if let Some(copy) = copy
+            && self.context.call.upstream.guarded
+            && sent.outcome == AttemptOutcome::Failed
+        {
+            is_conclusive = Box::pin(self.take_rejection(&mut sent, &operation, &copy, &status)).await;
+        }
+        let status = self.report_outcome(&operation, Some(attempt), &sent, is_conclusive).await;
         (sent, status)
     }
 
@@ -163,6 +164,17 @@ impl Write<'_> {
         operation: &Operation,
         attempt: Option<u64>,
         sent: &Sent,
+    ) -> GatewayStatus {
+        self.report_outcome(operation, attempt, sent, false).await
+    }
+
+    /// `is_conclusive` is whether `sent` has a rejection that holds for every copy.
+    async fn report_outcome(
+        &self,
+        operation: &Operation,
+        attempt: Option<u64>,
+        sent: &Sent,
+        is_conclusive: bool,
     ) -> GatewayStatus {
         let outcome = match sent.outcome {
             AttemptOutcome::Succeeded => "succeeded",
@@ -192,9 +204,11 @@ impl Write<'_> {
                 None => Vec::new(),
             },
             read_positions: self.written_positions(sent),
-            demand: None,
+            demand: self.session.and_then(Session::take_unreported_demand),
         };
-        self.session.iter().for_each(|session| session.complete_report(&mut report));
+        if is_conclusive {
+            report.effect = Some(AttemptEffect::Rejected);
+        }
         let has_demand = report.demand.is_some();
 
         // An unknown outcome is stored with its cause.

@@ -120,8 +120,9 @@ impl Check {
     pub(super) fn explain(&self, context: Context<'_>, mut problem: Problem) -> Problem {
         let call = context.call;
         let is_stale = problem.error == ErrorCode::StaleVersion && call.route.tool.is_none();
-        // The function of an invocation reads by itself.
-        if !is_stale || call.invocation.is_some() {
+        // The function of an invocation reads by itself, and no read renews a draft.
+        let is_final = problem.field.as_deref() == Some(ringfence_protocol::CALL_HEADER);
+        if !is_stale || call.invocation.is_some() || is_final {
             return problem;
         }
         let Some(resource) = problem.resource.as_ref().and_then(|name| name.parse().ok()) else {

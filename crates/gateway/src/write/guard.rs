@@ -7,10 +7,7 @@ use crate::{
 use ringfence_protocol::{
     ErrorCode, Fingerprint, OperationState, Scope,
     api::{ChangeSummary, Operation},
-    gateway::{
-        AttemptEffect, AttemptOutcome, GatewayReport, GatewayStatus, GuardDemand, GuardRequest,
-        GuardedAttempt,
-    },
+    gateway::{AttemptOutcome, GatewayStatus, GuardDemand, GuardRequest},
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -30,8 +27,6 @@ pub(super) struct Demands {
     asked_round: u32,
     /// The demand for the next report.
     unreported: Option<GuardDemand>,
-    /// Whether a lookup has shown that no earlier copy has had an effect, or can still have one.
-    has_fenced: bool,
     /// Whether the cluster has returned the operation to the queue for a demand.
     is_met: bool,
 }
@@ -95,15 +90,9 @@ impl Session {
         self.with_demands(|demands| demands.is_met)
     }
 
-    /// Adds the guard's demand to the report of an attempt, and whether its rejection holds for every copy.
-    pub(super) fn complete_report(&self, report: &mut GatewayReport) {
-        self.with_demands(|demands| {
-            report.demand = demands.unreported.take();
-            let is_rejected = report.demand.is_some() || report.outcome == AttemptOutcome::Failed;
-            if std::mem::take(&mut demands.has_fenced) && is_rejected {
-                report.effect = Some(AttemptEffect::Rejected);
-            }
-        });
+    /// Returns the guard's demand for the report of an attempt, and resets it.
+    pub(super) fn take_unreported_demand(&self) -> Option<GuardDemand> {
+        self.with_demands(|demands| demands.unreported.take())
     }
 
     pub(super) fn note_reported_demand(&self, status: &GatewayStatus) {
@@ -119,29 +108,20 @@ impl Session {
 }
 
 impl Write<'_> {
-    /// Makes the lookup that the cluster has signed a grant for, and returns whether the copy may follow.
+    /// Returns whether a copy that policy holds may be sent without its approval.
     ///
-    /// Only a guard stops a copy that policy holds, and the configuration may be outdated. So if no guard answers for this
+    /// Only a guard stops such a copy, and the configuration may be outdated. So if no guard answers a lookup for this
     /// method and path, the approval is requested without its answer.
-    pub(super) async fn look_up_guard(
-        &self,
-        attempt: &Attempt,
-        terms: &GuardedAttempt,
-        grant: Option<&str>,
-    ) -> bool {
-        let is_held = terms.is_held && !attempt.is_approved;
-        let Some(((session, http), grant)) = self.session.zip(self.backend.as_http()).zip(grant) else {
-            return !is_held;
+    pub(super) async fn confirm_guard(&self, attempt: &Attempt, lookup_grant: Option<&str>) -> bool {
+        let Some(((session, http), grant)) = self.session.zip(self.backend.as_http()).zip(lookup_grant)
+        else {
+            return false;
         };
         let call = self.context.call;
 
         match http.ask_guard(self.context, attempt, grant).await {
-            Some(found) if found.fenced => {
-                let is_only_copy = terms.attempts.len() > 1 && found.records.is_empty();
-                session.with_demands(|demands| demands.has_fenced = is_only_copy);
-                return true;
-            }
-            Some(_) if is_held => {
+            Some(found) if found.fenced => return true,
+            Some(_) => {
                 warn!(
                     upstream = call.name,
                     route = call.route.path,
@@ -151,24 +131,18 @@ impl Write<'_> {
                 session
                     .with_demands(|demands| demands.accept(GuardDemand::Approval(GuardRequest::default())));
             }
-            Some(_) | None => debug!(is_held, "no guard has answered the lookup"),
+            None => debug!("no guard has answered the lookup"),
         }
-        !is_held
+        false
     }
 
     /// Turns a guard's rejection into an attempt without effect, if the cluster can provide what the guard has missed.
     pub(super) fn take_demand(&self, sent: &mut Sent, operation: &Operation, is_approved: bool) {
         let Some((session, response)) = self.session.zip(sent.response.as_ref()) else { return };
-        if !self.context.call.upstream.guarded || sent.outcome != AttemptOutcome::Failed {
-            return;
-        }
-
         let demand = demand_in(response, operation, is_approved).filter(|_| session.takes_demands);
         if demand.is_some_and(|demand| session.with_demands(|demands| demands.accept(demand))) {
             debug!("the write had no effect: its guard needs a larger lease or an approval");
             sent.outcome = AttemptOutcome::NoEffect;
-        } else {
-            session.note_guard_response(self.context.call, response);
         }
     }
 }

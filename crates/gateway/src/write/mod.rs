@@ -7,6 +7,7 @@ mod guard;
 pub(crate) mod keys;
 mod recording;
 mod recover;
+mod rejection;
 mod repeat;
 pub(crate) mod responses;
 mod transparent;

@@ -240,6 +240,9 @@ BEGIN
 END $$;
 
 -- Returns those of the `candidates` whose mark must rise for their entry. The other parameters are those of `raise_marks`.
+--
+-- Each copy of a gateway's write has an optimistic scope of its own, which only a lookup with a higher fence shares. That mark would
+-- reject nothing, and would cost a row for every write.
 CREATE FUNCTION ringfence.rising_scopes(of_cluster text, of_tenant text, entries jsonb, of_fence bigint, candidates text[]) RETURNS text[]
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -247,6 +250,7 @@ BEGIN
         SELECT entry.s FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint)
         LEFT JOIN LATERAL ringfence.marks_at(of_cluster, of_tenant, ARRAY[entry.s]) AS mark ON NOT is_announced
         WHERE entry.s = ANY (candidates) AND CASE
+            WHEN entry.m = 'o' AND starts_with(entry.s, 'ringfence-job/op_') THEN false
             WHEN CASE entry.m WHEN 'x' THEN exclusive WHEN 's' THEN shared ELSE optimistic END >= coalesce(entry.fence, of_fence) THEN false
             ELSE entry.m = 'x' OR NOT ringfence.joins_holders(of_cluster, of_tenant, entry.s, entry.m, coalesce(entry.fence, of_fence)) END);
 END $$;

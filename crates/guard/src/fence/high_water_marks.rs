@@ -205,7 +205,7 @@ pub(crate) fn observe_grant<M: HighWaterMarks + ?Sized>(
 ) -> Result<FenceState, M::Error> {
     let realm = Realm { cluster: grant.iss, tenant: grant.tenant.clone() };
     let known = advance_incarnation(marks, grant)?;
-    for GrantScope { s, m, .. } in &grant.scopes {
+    for GrantScope { s, m, .. } in grant.scopes.iter().filter(|entry| !is_scope_of_copy(entry)) {
         marks.raise(&realm, s, &ModeMarks::of(*m, grant.fence))?;
     }
     let mut entries = Vec::with_capacity(grant.scopes.len());
@@ -213,6 +213,12 @@ pub(crate) fn observe_grant<M: HighWaterMarks + ?Sized>(
         entries.push(ScopeMarks { scope: s.clone(), mode: *m, marks: overlapping(marks, &realm, s)? });
     }
     Ok(FenceState { known, entries, end: end_of(marks, grant)? })
+}
+
+/// Whether an entry stands for one copy of a gateway's write. Only a lookup with a higher fence shares its
+/// scope, so its mark would reject nothing, and would take space for every write.
+fn is_scope_of_copy(entry: &GrantScope) -> bool {
+    entry.m == Mode::Optimistic && entry.s.as_str().starts_with("ringfence-job/op_")
 }
 
 /// Looks up the end of a lease by ID. Unnecessary with an exclusive scope, whose high-water mark records the

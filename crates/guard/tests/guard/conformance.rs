@@ -284,6 +284,7 @@ on_every_store!(
     compatible_modes_do_not_fence_each_other,
     lexicographic_neighbours_are_not_descendants,
     read_observes_a_newer_grant,
+    copy_of_a_gateway_write_leaves_no_mark_and_is_fenced_out_by_a_lookup,
     rejected_request_still_raises_high_water_marks,
     restored_store_rejects_grants_issued_before_seeding,
     failed_write_persists_only_its_high_water_marks,
@@ -394,6 +395,17 @@ fn restored_store_rejects_grants_issued_before_seeding<S: Bench>() {
     assert_eq!(stage.write(&late, "a/b", 1), Err(ErrorCode::StaleFence));
     let next = stage.grant(10, &[("a/b", Mode::Exclusive)]);
     assert_eq!(stage.write(&next, "a/b", 2), Ok(()));
+}
+
+fn copy_of_a_gateway_write_leaves_no_mark_and_is_fenced_out_by_a_lookup<S: Bench>() {
+    let (mut stage, private) = (Stage::<S>::new(), "ringfence-job/op_1.1");
+    let copy = stage.grant(5, &[("a/b", Mode::Exclusive), (private, Mode::Optimistic)]);
+    assert_eq!(stage.write(&copy, "a/b", 1), Ok(()));
+    assert_eq!(stage.marks(private), ModeMarks::default());
+
+    let lookup = stage.grant(6, &[(private, Mode::Exclusive)]);
+    assert_eq!(stage.write(&lookup, "z/z", 2), Err(ErrorCode::OutOfScope));
+    assert_eq!(stage.write(&copy, "a/b", 2), Err(ErrorCode::StaleFence));
 }
 
 fn rejected_request_still_raises_high_water_marks<S: Bench>() {

@@ -45,7 +45,7 @@ pub struct GuardRequest {
     pub fingerprint: Option<Fingerprint>,
 }
 
-/// The terms of an attempt whose guard has a say in its approval.
+/// The terms of an attempt at a guarded upstream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GuardedAttempt {

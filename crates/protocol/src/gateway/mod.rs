@@ -367,7 +367,10 @@ pub struct GatewayStatus {
     /// Set with `fence` if the write has `Ringfence-Call`, and another call could not resolve a 412 of the upstream.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_conflict_final: bool,
-    /// Set with `fence` if the guard has a say in the write's approval.
+    /// The resources whose position in `read_positions` is that of a job's draft, which a new read cannot replace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drafted_resources: Vec<String>,
+    /// Set with `fence` if a lookup can fence out the write's copies, or its guard has a say in its approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<GuardedAttempt>,
     /// The grant for the `lookup_fence` of `guard`.

@@ -53,6 +53,8 @@ pub enum WriteCause {
     EarlierCommand(Box<UnseenChange>),
     /// The write has `Ringfence-Call`.
     OfCall(Box<UnseenChange>, CallConflict),
+    /// Like `Unseen`, if the read is behind an earlier step's draft, so that a new one cannot replace it.
+    Draft(Box<UnseenChange>),
 }
 
 /// The reason that a write with `Ringfence-Call` is rejected.
@@ -90,6 +92,7 @@ impl WriteCause {
             | Self::OtherResponse(change)
             | Self::EarlierCopy(change)
             | Self::EarlierCommand(change)
+            | Self::Draft(change)
             | Self::OfCall(change, _) => Some(change),
             Self::StaleRead(..)
             | Self::Unread
@@ -120,6 +123,7 @@ impl WriteCause {
             | Self::EarlierCopy(_)
             | Self::EarlierCommand(_)
             | Self::OfCall(..)
+            | Self::Draft(_)
             | Self::SameBody(_) => ErrorCode::StaleVersion,
             Self::Unread => ErrorCode::PreconditionRequired,
             Self::LeaseLost(..) => ErrorCode::LeaseEnded,
@@ -182,6 +186,7 @@ impl WriteRefusal {
             | WriteCause::EarlierCopy(_)
             | WriteCause::EarlierCommand(_)
             | WriteCause::OfCall(..)
+            | WriteCause::Draft(_)
             | WriteCause::SameBody(_)
             | WriteCause::Unread
             | WriteCause::LeaseLost(..)

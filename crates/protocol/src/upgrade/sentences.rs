@@ -329,6 +329,7 @@ fn of_write(refusal: &WriteRefusal) -> String {
         | WriteCause::EarlierCopy(_)
         | WriteCause::EarlierCommand(_)
         | WriteCause::OfCall(..)
+        | WriteCause::Draft(_)
         | WriteCause::SameBody(_) => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
         }

@@ -160,13 +160,13 @@ async fn add_grant(call: &Call, status: &mut GatewayStatus) -> Result<(), ApiErr
         let grant = |changes| Some(GrantInput::read(state, executor.lease, now)?.for_write(changes));
         let of_copy = grant(status.fence.map(|_| WriteGrant::of_copy(state, operation, guard)));
         let of_lookup = guard.and_then(|guard| grant(Some(WriteGrant::of_lookup(operation, guard)?)));
-        Ok([of_copy, of_lookup])
+        Ok(([of_copy, of_lookup], state.guarded_attempt(operation.id).is_some()))
     });
-    let (grants, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
+    let ((grants, has_say), _) = read.await.map_err(|_| Unavailable::Uncertain)?;
 
     // A guard that has a say in the approval can read the compact form.
     let mut issuer = call.issuer();
-    issuer.compact |= guard.is_some();
+    issuer.compact |= has_say;
     let [of_copy, of_lookup] =
         grants.map(|grant| grant.map(|it| signing::sign_grant(&issuer, &it)).transpose());
     (status.token, status.lookup_grant) = (of_copy?, of_lookup?);

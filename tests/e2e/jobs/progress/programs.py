@@ -142,7 +142,8 @@ class Program:
         return response
 
     def step_options(self, task: Task) -> dict[str, bool]:
-        return {}
+        """Only `retry_on_conflict` heeds this."""
+        return {"uses_drafts": task.kind == "draft"}
 
     def resolve(self, function: Callable[[], Any]) -> Any:
         """Run a function that makes the task's write."""
@@ -157,9 +158,6 @@ class Program:
 
 class Call(Program):
     """Leaves conflicts, `busy` and lost responses to `retry_on_conflict`."""
-
-    def step_options(self, task: Task) -> dict[str, bool]:
-        return {"uses_drafts": task.kind == "draft"}
 
     def resolve(self, function: Callable[[], Any]) -> Any:
         return self.driver.call("retry_on_conflict", partial(super().resolve, function))
@@ -183,7 +181,10 @@ class Conflict:
 
 
 class Loop(Program):
-    """Reads what a 412 names, and decides again. Once a 412 has asked for `If-Match`, the task sends it."""
+    """Reads what a 412 names, and decides again. Once a 412 has asked for `If-Match`, the task sends it.
+
+    If a 412 says that a draft binds the write, the task goes on in `retry_on_conflict`.
+    """
 
     def __init__(self, history: History, driver: Driver, is_job: bool) -> None:
         super().__init__(history, driver, is_job)
@@ -201,6 +202,9 @@ class Loop(Program):
             else:
                 copy, headers = self._read_again(task, ticket, conflict)
             response = self.save(task, copy, task.decide(copy), is_blind=False, **headers)
+            if response.status_code == 412 and "`uses_drafts`" in response.text:
+                Call(self.history, self.driver, self.is_job).edit(task, ticket, created)
+                return
             if response.status_code == 412 and task.kind == "blind retry" and not conflict.rereads:
                 response = self._retry_blindly(task, copy, response)
             if response.status_code not in (412, 428):

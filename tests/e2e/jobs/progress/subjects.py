@@ -30,9 +30,6 @@ class Subject:
 
     @property
     def kinds(self) -> Sequence[str]:
-        if (self.style, self.holder, self.via) == ("loop", "job", "gateway"):
-            # A loop after a draft is an expected failure there, which has a test of its own.
-            return [kind for kind in KINDS if kind != "draft"]
         return agent.KINDS if self.style == "agent" else KINDS
 
     def play(self, history: History) -> None:

@@ -10,9 +10,9 @@ from itertools import product
 import pytest
 
 from harness import Binaries
+from harness.gateway import DROP, Received, Reply
 from harness.selection import first_in_ci
 
-from .checker import Violation
 from .history import History
 from .storm import LOSSES, MIGRATIONS, RESTARTS
 from .subjects import Subject
@@ -27,6 +27,7 @@ SUBJECTS = [
         Subject(*each, "gateway")
         for each in product(["python", "typescript"], ["loop", "call"], ["lease", "job"])
     ),
+    *(Subject("python", *each, "upstream") for each in product(["loop", "call"], ["lease", "job"])),
     *(
         Subject(sdk, "agent", "job", via)
         for sdk, via in product(["python", "typescript"], ["guard", "gateway"])
@@ -92,22 +93,43 @@ def test_the_gateway_recovers_from_losses_behind_it(testbed: Testbed, style: str
     assert history.storm.injected.keys() == LOSSES
 
 
-@pytest.mark.long
-@pytest.mark.xfail(
-    raises=Violation,
-    strict=True,
-    reason="if a guard rejects the gateway's resend, the outcome stays unknown until a person resolves it",
-)
-def test_a_client_finishes_after_a_loss_behind_the_gateway_and_a_conflict(testbed: Testbed) -> None:
-    check(testbed, Subject("python", "call", "lease", "upstream"), range(3, 8))
+@pytest.mark.parametrize("style", first_in_ci("call", "loop"))
+def test_a_client_finishes_after_a_loss_behind_the_gateway_and_a_conflict(
+    testbed: Testbed, style: str
+) -> None:
+    check(testbed, Subject("python", style, "lease", "upstream"), [3])
 
 
-@pytest.mark.long
-@pytest.mark.xfail(
-    raises=Violation,
-    strict=True,
-    reason="at the gateway, a draft binds later steps, whose 412 advises a read that cannot help",
-)
+@pytest.mark.parametrize("is_before_lookup", [False, True])
+def test_a_delayed_copy_commits_only_if_the_gateway_reports_a_success(
+    testbed: Testbed, is_before_lookup: bool
+) -> None:
+    history, copies = History(testbed, 0, [], ["append"], "upstream"), list[Received]()
+    path, deliver = f"/tickets/{next(iter(history.tasks)).ticket}", testbed.back.default
+
+    def delay_and_reject(request: Received) -> Reply:
+        """The 412 stands for a handler that chooses other rows for the resend than for the first copy."""
+        if request.method == "PATCH" and len(copies) < 2:
+            copies.append(request)
+            return DROP if len(copies) == 1 else Reply(412, {"error": "stale_version"})
+        if "Ringfence-Lookup" in request.headers and is_before_lookup:
+            assert deliver(copies[0]).status == 200
+        return deliver(request)
+
+    testbed.back.default, run = delay_and_reject, testbed.cluster.run()
+    testbed.gateway.request(run, "GET", f"/shop{path}").raise_for_status()
+    response = testbed.gateway.request(run, "PATCH", f"/shop{path}", {"notes": "late"})
+    late = deliver(copies[0])
+    notes = testbed.gateway.request(run, "GET", f"/shop{path}").json()["notes"]
+    assert (response.status_code, notes) == ((200, "late") if is_before_lookup else (412, ""))
+    assert is_before_lookup or b"stale_fence" in late.body
+    assert not testbed.db.execute(
+        "SELECT FROM ringfence.marks WHERE scope ^@ 'ringfence-job/op_' AND optimistic > 0"
+    ).fetchall()
+
+
 def test_a_loop_finishes_after_a_draft_of_its_ticket_at_the_gateway(testbed: Testbed) -> None:
     subject = Subject("python", "loop", "job", "gateway")
-    subject.play(History(testbed, 1, [], ["draft", "blind retry"], subject.via))
+    subject.play(history := History(testbed, 1, [], ["draft", "blind retry"], subject.via))
+    draft, retry = history.tasks.known[:2]
+    assert (draft.kind, retry.kind) == ("draft", "blind retry") and draft.ticket == retry.ticket

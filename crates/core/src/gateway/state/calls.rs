@@ -39,6 +39,14 @@ pub(crate) struct CallRecord {
     pub(crate) guard: Option<Box<GuardRecord>>,
     /// Set if the write's latest request has `Ringfence-Call`.
     pub(crate) invocation: Option<WritingInvocation>,
+    /// Set if a lookup can fence out the write's copies, although its first had no `guard`.
+    pub(crate) fencing: Option<CopyFencing>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CopyFencing {
+    /// The fence for a lookup after the latest copy, if that is a resend.
+    pub(crate) lookup_fence: Option<Fence>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +70,7 @@ pub(crate) struct GuardRecord {
     pub(crate) is_held: bool,
     /// Whether the grant of the first copy had a scope of its own, through which a lookup can fence it out.
     pub(crate) can_fence: bool,
-    /// The fence for the lookup that precedes the latest copy.
+    /// The fence for the lookups of the latest copy.
     pub(crate) lookup_fence: Option<Fence>,
     /// The guard's fingerprint of the command. Without it, the approved write needs a further dry run.
     pub(crate) fingerprint: Option<Fingerprint>,

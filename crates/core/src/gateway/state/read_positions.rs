@@ -144,6 +144,10 @@ impl Positions {
         self.direct_read(resource).is_some()
     }
 
+    pub(crate) fn directly_read(&self) -> impl Iterator<Item = &str> {
+        self.direct.iter().map(|read| read.resource.as_str())
+    }
+
     /// Adds later reads of the same reader.
     fn extend(&mut self, later: &Self, database_of: DatabaseOf) {
         later.oldest.iter().for_each(|position| self.add_position(position, database_of));

@@ -5,8 +5,7 @@
 //! whatever the guard's own view of the rules is, so that copy cannot take effect. The guard's rejection returns the
 //! operation to the queue with what it has named, and the gateway's next step requests the approval as usual.
 //!
-//! If that rejection is lost, the copy may still arrive, and meet other rows. A resend has the same lease, so it cannot fence
-//! that copy out. Each copy's grant therefore has a private scope, which a lookup with a fence of its own takes over.
+//! If that rejection is lost, a lookup must [fence the copy out](crate::gateway::fencing) before the approval is requested.
 use super::Step;
 use crate::{
     gateway::state::{Gateway, calls::GuardRecord},
@@ -56,7 +55,7 @@ impl State {
     pub(super) fn record_guarded_copy(&mut self, operation: &Operation, is_held: bool) {
         let Some(record) = self.gateway.guard_record(operation.id) else { return };
         let is_resend = !operation.has_not_begun();
-        let can_fence = !is_resend || record.can_fence;
+        let can_fence = !is_resend || record.can_fence || self.gateway.fencing(operation.id).is_some();
 
         let needs_lookup = can_fence && (is_resend || (is_held && operation.approval.is_none()));
         let lookup_fence = needs_lookup.then(|| self.lessor.take_fence());
@@ -154,7 +153,7 @@ impl State {
 }
 
 impl Gateway {
-    fn guard_record(&self, id: OperationId) -> Option<&GuardRecord> {
+    pub(in crate::gateway) fn guard_record(&self, id: OperationId) -> Option<&GuardRecord> {
         self.call(id)?.guard.as_deref()
     }
 

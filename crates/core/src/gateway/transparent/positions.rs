@@ -120,6 +120,30 @@ impl State {
         self.pins_of(run, write).into_iter().map(at).filter(|it| !it.is_empty()).collect()
     }
 
+    /// Returns the resources for which a write sends a draft's direct read. An invocation and an agent's tool call have
+    /// their own advice.
+    pub(in crate::gateway) fn drafted_resources(&self, id: OperationId) -> Option<Vec<String>> {
+        let call = self.gateway.call(id)?;
+        let (_, history) = self.job_of(call.write.as_ref()?.run)?;
+        if !self.features().explains_outdated_drafts()
+            || call.invocation.is_some()
+            || history.reads.tool.is_some()
+        {
+            return None;
+        }
+
+        let sent = call.positions.as_ref()?;
+        let at = |mark: &u64| history.positions.at_mark(sent.upstream, *mark, self.database_of());
+        let drafts: Vec<_> = history.reads.pins.values().map(at).collect();
+        if drafts.is_empty() {
+            return None;
+        }
+
+        let is_drafted = |resource: &&str| drafts.iter().any(|draft| draft.has_direct_read(resource));
+        let positions = Positions::parse(&sent.header, self.database_of());
+        Some(positions.directly_read().filter(is_drafted).map(String::from).collect())
+    }
+
     /// Returns the positions with which a write's body was first rejected. A model, an invocation and a draft that has
     /// run again have decided on that body from a later read.
     pub(super) fn first_positions_of_body(&self, run: RunId, write: &GatewayWrite) -> Option<&Positions> {

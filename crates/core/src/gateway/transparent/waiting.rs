@@ -62,6 +62,7 @@ impl State {
             | WriteCause::EarlierCopy(_)
             | WriteCause::EarlierCommand(_)
             | WriteCause::OfCall(..)
+            | WriteCause::Draft(_)
             | WriteCause::SameBody(_)
             | WriteCause::LeaseLost(..) => None,
         }

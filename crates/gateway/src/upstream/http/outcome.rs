@@ -52,7 +52,10 @@ pub(in crate::upstream) fn classify(
     if !is_guarded || outcome != Failed {
         return outcome;
     }
-    match json_of(response)["error"].as_str().and_then(|code| code.parse().ok()) {
+    let problem = json_of(response);
+    match problem["error"].as_str().and_then(|code| code.parse().ok()) {
+        // An earlier copy has committed, and the guard has not stored its response.
+        Some(ErrorCode::AnswerTooLarge) if problem["state"] == "succeeded" => Succeeded,
         Some(ErrorCode::OutcomeUnknown | ErrorCode::OperationInProgress | ErrorCode::AnswerTooLarge) => {
             Unknown
         }

@@ -170,6 +170,7 @@ record_layout!(with_json GatewayStatus {
         5 => guard since 15,
         6 => tool_calls since 18,
         7 => is_conflict_final since 18,
+        8 => drafted_resources since 18,
     }
     omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits, lookup_grant }
 });

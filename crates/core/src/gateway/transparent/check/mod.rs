@@ -222,6 +222,8 @@ impl State {
         let leaves_body_to_guard = self.features().compares_rejected_bodies()
             && (step.write.claim.read_positions.is_some()
                 || self.first_positions_of_body(step.run, step.write).is_some());
+        let is_of_tool = self.job_of(step.run).is_some_and(|(_, history)| history.reads.tool.is_some());
+        let draft_bases = if is_of_tool { 0 } else { of_job.len() };
         bases.extend(of_job);
 
         let owner = (step.context.subject.tenant()?, step.run);
@@ -236,6 +238,7 @@ impl State {
             objects,
             bases,
             invocation_bases,
+            draft_bases,
             inspection,
             is_undo: step.write.claim.undo.is_some(),
             checks_body: !(has_decided_again || leaves_body_to_guard),

@@ -37,6 +37,8 @@ pub(super) struct Candidate<'a> {
     pub(super) bases: Vec<(u16, Basis)>,
     /// The number of bases, from the first, that are the invocation's.
     pub(super) invocation_bases: usize,
+    /// The number of bases, from the last, that are those of drafts.
+    pub(super) draft_bases: usize,
     pub(super) inspection: Option<&'a Inspection>,
     /// Whether the write belongs to an undo, which has read its objects by itself.
     pub(super) is_undo: bool,
@@ -85,11 +87,12 @@ pub(super) struct Finding<'a> {
     pub(super) conflict: Conflict,
     /// Whether the basis is that of the write's invocation.
     pub(super) is_of_invocation: bool,
+    is_of_draft: bool,
 }
 
 impl<'a> Finding<'a> {
     const fn of_run(position: u16, tool: Option<&'a str>, rule: Rule, conflict: Conflict) -> Self {
-        Self { position, tool, rule, conflict, is_of_invocation: false }
+        Self { position, tool, rule, conflict, is_of_invocation: false, is_of_draft: false }
     }
 }
 
@@ -102,6 +105,17 @@ impl<'a> Candidate<'a> {
 
     pub(super) fn object(&self, position: u16) -> &'a ResourceId {
         self.objects[usize::from(position)]
+    }
+
+    fn is_of_draft(&self, position: u16, basis: &Basis) -> bool {
+        self.bases.iter().rev().take(self.draft_bases).any(|(own, it)| *own == position && it == basis)
+    }
+
+    /// Returns the index of a finding that rejects the write whatever its run reads next.
+    fn find_outdated_draft(&self, findings: &[Finding<'_>]) -> Option<usize> {
+        findings
+            .iter()
+            .position(|it| it.is_of_draft && (self.rules.rejects_unseen || it.conflict.is_after_read))
     }
 }
 
@@ -181,6 +195,14 @@ impl State {
 
         // Another run's change after a read is always rejected, so it comes first and is the one that is described.
         findings.sort_by_key(|finding| !finding.conflict.is_after_read);
+        // A new read would resolve the others, so an outdated draft goes before them.
+        let draft = write
+            .find_outdated_draft(&findings)
+            .filter(|_| write.reader.is_none() && self.features().explains_outdated_drafts());
+        if let Some(index) = draft {
+            findings[..=index].rotate_right(1);
+        }
+
         let mut check = Box::new(WriteCheck::default());
         check.unseen_change = self.describe_unseen_change(write, &findings);
         let is_rejected =
@@ -208,6 +230,7 @@ impl State {
                 _ if write.reader.is_some() => {
                     WriteCause::OfCall(Box::new(change), write.call_conflict(&findings))
                 }
+                _ if draft.is_some() => WriteCause::Draft(Box::new(change)),
                 Rule::UnseenChange if is_of_earlier_command => WriteCause::EarlierCommand(Box::new(change)),
                 Rule::UnseenChange if is_shown => WriteCause::EarlierCopy(Box::new(change)),
                 Rule::UnseenChange
@@ -284,7 +307,8 @@ impl State {
         for (position, basis) in write.bases_with_calls() {
             if write.changed_calls(basis).next().is_some() {
                 let (position, tool) = (*position, basis.tool.as_deref());
-                findings.push(Finding::of_run(position, tool, Rule::OtherResult, Conflict::OUTSIDE));
+                let finding = Finding::of_run(position, tool, Rule::OtherResult, Conflict::OUTSIDE);
+                findings.push(Finding { is_of_draft: write.is_of_draft(position, basis), ..finding });
             }
         }
         findings
@@ -319,6 +343,7 @@ impl State {
             rule,
             conflict,
             is_of_invocation: reader.is_some(),
+            is_of_draft: rule == Rule::UnseenChange && write.is_of_draft(position, basis),
         })
     }
 
