@@ -145,12 +145,14 @@ def command_of(framework: str, port: int) -> list[object]:
 
 
 @contextmanager
-def serve(postgres: Postgres, framework: str, connections: int, cluster: Cluster | None) -> Iterator[Service]:
+def serve(
+    postgres: Postgres, framework: str, connections: int, cluster: Cluster | None, has_writers: bool = True
+) -> Iterator[Service]:
     """Start a service with its own database, and a client per connection. A cluster makes it guarded."""
     dsn, port, name = postgres.create_database(), reserve_port(), uuid.uuid4().hex
     database_url = "postgresql:///{dbname}?host={host}&user={user}".format(**conninfo_to_dict(dsn))
     env = {"CONNECTIONS": str(connections), "DATABASE_URL": database_url, "PORT": str(port)}
-    writers, leases = [Writer(id) for id in range(1, connections + 1)], []
+    writers, leases = [Writer(id) for id in range(1, connections + 1) if has_writers], []
     if cluster:
         postgres.sql(dsn, f"BEGIN; {PRODUCTS} {migrations()} SELECT ringfence.protect_schema('shop'); COMMIT")
         env |= cluster.cli_env(cluster.role("target", name).token)

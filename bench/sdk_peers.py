@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import httpx
 
@@ -58,12 +58,15 @@ class Worker:
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env
         )
 
-    def run(self, tasks: int, seconds: float) -> Round:
+    def exchange(self, *arguments: object) -> Any:
         assert self._process.stdin and self._process.stdout
-        print(json.dumps([tasks, seconds]), file=self._process.stdin, flush=True)
+        print(json.dumps(arguments), file=self._process.stdin, flush=True)
         if not (line := self._process.stdout.readline()):
             raise SystemExit("benchmark failed: a client has exited")
-        count, elapsed_s, cpu_s = json.loads(line)
+        return json.loads(line)
+
+    def run(self, tasks: int, seconds: float) -> Round:
+        count, elapsed_s, cpu_s = self.exchange(tasks, seconds)
         return Round(count / elapsed_s, cpu_s * 1000 / count)
 
     def close(self) -> None:
@@ -131,7 +134,7 @@ def interleave(workers: Sequence[Worker], tasks: int, seconds: float, rounds: in
     return list(results.values())
 
 
-def ratio(ours: Sequence[Round], theirs: Sequence[Round], field: str) -> str:
+def ratio(ours: Sequence[object], theirs: Sequence[object], field: str) -> str:
     ratios = [getattr(a, field) / getattr(b, field) for a, b in zip(ours, theirs, strict=True)]
     return f"{statistics.median(ratios):.2f}x ({min(ratios):.2f} to {max(ratios):.2f})"
 

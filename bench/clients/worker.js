@@ -3,6 +3,8 @@ import { randomUUID } from "node:crypto";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { runRound } from "./round.js";
+
 const STEPS = ["reserve", "charge", "pack", "ship", "notify"];
 const TTL_S = 10;
 const CONTENDED = "bench/contended";
@@ -93,21 +95,6 @@ const kinds = {
     return holding((scope) => run.lease(scope, { ttlMs: TTL_S * 1000 }));
   },
 };
-
-async function runRound(work, atOnce, seconds) {
-  let count = 0;
-  const [startMs, startCpu] = [performance.now(), process.cpuUsage()];
-  async function loop(_, task) {
-    do {
-      await work(task, atOnce);
-      count++;
-    } while (performance.now() < startMs + seconds * 1000);
-  }
-  await Promise.all(Array.from({ length: atOnce }, loop));
-
-  const { user, system } = process.cpuUsage(startCpu);
-  return [count, (performance.now() - startMs) / 1000, (user + system) / 1e6];
-}
 
 const work = await kinds[kind]();
 for await (const line of createInterface(process.stdin))

@@ -45,6 +45,10 @@ class Driver:
         self._log_file = log_file
 
     @property
+    def pid(self) -> int:
+        return self._process.pid
+
+    @property
     def is_running(self) -> bool:
         return self._process.poll() is None
 
