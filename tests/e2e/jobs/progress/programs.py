@@ -239,6 +239,9 @@ class Loop(Program):
                 if response.status_code < 500 and response.status_code != 409:
                     return response
                 failure = Failure(f"status {response.status_code}")
+                # Without a gateway, the SDK itself waits for the guard after a restart of its database.
+                if self.history.gateway and response.status_code == 503:
+                    time.sleep(response.json().get("retry_after_ms", 0) / 1000)
             except Failure as error:
                 failure = error
 
