@@ -10,7 +10,7 @@ from .checker import Row
 READS = ("direct", "list", "search")
 CREATIONS = {"create": "/tickets", "create private": "/private-tickets"}
 # `close` and `follow up` decide on the same body in each try. The latter edits the ticket of the creation
-# before it, without a read. `blind retry` answers its first conflict with a read and the old body.
+# before it, without a read. `blind retry` follows its first conflict with a read and the old body.
 # A `draft` is read in one step, and saved in the next.
 KINDS = ("append", "close", "close", "blind retry", "draft", *CREATIONS)
 

@@ -100,7 +100,7 @@ def _last_write(invocation: Invocation, error: Exception | None) -> InvokedWrite
     if invocation.stray_refusal:
         raise invocation.stray_refusal
     for write in invocation.writes:
-        if write.is_unanswered:
+        if write.lacks_response:
             raise write.unknown() from error
     return invocation.writes[-1] if invocation.writes else None
 

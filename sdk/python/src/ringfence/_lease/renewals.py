@@ -56,7 +56,7 @@ class _Renewal:
         self.deadline = min(hold.deadline for hold in self.keepers)
 
     @property
-    def patience_s(self) -> float:
+    def attempt_timeout_s(self) -> float:
         """The time without a response after which to ask another node."""
         return min(max((self.deadline - self.since) / 3, MIN_INTERVAL_S), ATTEMPT_TIMEOUT_S)
 
@@ -84,7 +84,7 @@ class Renewals:
     def make_room(self) -> float:
         """Abort slow requests whose threads other renewals need. Return when to call this again."""
         at = now()
-        waits = [(renewal.patience_s / 2, at - renewal.since) for renewal in self._queued.copy()]
+        waits = [(renewal.attempt_timeout_s / 2, at - renewal.since) for renewal in self._queued.copy()]
         if exceeded_s := [limit_s for limit_s, waited_s in waits if waited_s >= limit_s]:
             slow_since = at - max(min(exceeded_s), MIN_SLOW_S)
             slow = [renewal for renewal in self._in_flight.copy() if renewal.since <= slow_since]
@@ -100,7 +100,7 @@ class Renewals:
                 self._nodes.avoid(other.node)
 
         # At `retry_at`, another request starts. This one stays in flight and can still succeed.
-        renewal.node, renewal.retry_at = self._nodes.preferred, at + renewal.patience_s
+        renewal.node, renewal.retry_at = self._nodes.preferred, at + renewal.attempt_timeout_s
         holds = [hold for hold in renewal.keepers if not hold.reason]
         for hold in holds:
             hold.renew_at = renewal.retry_at

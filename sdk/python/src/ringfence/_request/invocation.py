@@ -45,7 +45,7 @@ class InvokedWrite:
         return f"{self.method} {self.path}"
 
     @property
-    def is_unanswered(self) -> bool:
+    def lacks_response(self) -> bool:
         response = self.response
         return self.is_sent and (response is None or code_of(response) == "operation_in_progress")
 

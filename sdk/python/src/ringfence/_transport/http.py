@@ -119,7 +119,7 @@ class Response:
                 raise _malformed(str(error)) from None
 
         if self._method == "HEAD" and self.status:
-            # The parser cannot be told that there is no body.
+            # The parser has no option for a response without a body.
             self._parts.clear()
             self._is_complete, self.is_reusable = True, False
         if self._is_complete:
