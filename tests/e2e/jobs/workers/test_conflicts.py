@@ -215,6 +215,23 @@ def test_write_that_stays_unknown_is_not_repeated(note, shop):
     assert (note.text, note.invocations, len(shop.front.writes)) == ("first+job", 1, 9)
 
 
+@guard_in_ci
+def test_function_of_a_later_attempt_can_catch_the_earlier_write(note):
+    def append_and_fail():
+        note.append(lease)
+        raise ValueError("the worker has failed")
+
+    def append_once():
+        with suppress(AlreadyWritten):
+            note.append(lease)
+
+    with pytest.raises(ValueError), note.take() as lease:
+        note.save(lease, append_and_fail)
+    with note.take() as lease:
+        note.save(lease, append_once)
+    assert (note.text, note.invocations, note.order.job["state"]) == ("first+job", 2, "finished")
+
+
 def create(note, lease, text):
     try:
         return [f"order/{note.write(lease, text, 'POST').raise_for_status().json()}"]
