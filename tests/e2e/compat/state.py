@@ -16,6 +16,8 @@ REWORDED = {
     "before writing it": "before writing it, and decide again",
     " again and redo the change": " again and decide again",
 }
+# The limit of a `detail` cuts both wordings of this advice, so only their starts are known.
+CUT_ADVICE = ("; check the upstream and run `ringfence op resolve`", "; ask a person to check the upstream")
 # Release 0.2.0 did not know this credential, which the API hides in each response.
 NOW_HIDDEN = ("github_token=b", "github_token=(hidden)")
 HIDDEN_CALL = {"$gateway": None}
@@ -62,6 +64,9 @@ def assert_preserved(old: Any, new: Any, at: str = "") -> None:
         assert len(old) == len(new), f"{at} had {len(old)} items and has {len(new)}; the last: {new[-1:]}"
         for index, (before, after) in enumerate(zip(old, new, strict=True)):
             assert_preserved(before, after, f"{at}/{index}")
+    elif at.endswith(("/detail", "/reason")) and isinstance(old, str) and CUT_ADVICE[0] in old:
+        start = old.partition(CUT_ADVICE[0])[0] + CUT_ADVICE[1]
+        assert new == old or new.startswith(start), f"{at} was {old!r} and is {new!r}"
     elif at.endswith(("/detail", "/reason")) and isinstance(old, str):
         wordings = [old, *(old.replace(*pair) for pair in REWORDED.items())]
         assert new in wordings, f"{at} was {old!r} and is {new!r}"
