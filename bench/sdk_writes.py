@@ -200,7 +200,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="Rounds of each load. Default: 3.")
     parser.add_argument("--warm-up", type=float, default=3, help="In seconds, for each mode. Default: 3.")
     parser.add_argument(
-        "--seconds", type=float, default=1, help="Length of a round. Starvation needs about 30. Default: 1."
+        "--seconds", type=float, default=1, help="Length of a round. Starvation needs about 90. Default: 1."
     )
     args = parser.parse_args()
     clients = [*PROGRAMS, "rust"] if args.part == "conflicts" else [*PROGRAMS]

@@ -40,7 +40,7 @@ pub(crate) enum KeyState {
 }
 
 #[derive(Debug, Clone, Copy)]
-#[expect(clippy::struct_excessive_bools, reason = "each answers the question of another caller")]
+#[expect(clippy::struct_excessive_bools, reason = "each has another caller")]
 pub(crate) struct Verdict {
     /// The effect of this copy, if it is known. `Done` and `Spent` can also describe an earlier request with its key.
     pub(crate) evidence: Option<FindingKind>,

@@ -27,7 +27,7 @@ use std::{fmt, iter::successors, sync::Arc};
 ///
 /// To edit what others also edit, read and write inside [`LeaseView::retry_on_conflict`].
 ///
-/// Without that call, a write gets 412 if someone else has changed one of its rows since the run first read from that
+/// Without that call, a write gets 412 if another writer has changed one of its rows since the run first read from that
 /// service. Then read each of [`resources_to_read`] at its own URL, and decide again. Such a read counts only for the
 /// retry, which has the same method and URL, until that succeeds. A PUT or PATCH with the rejected body passes only if it
 /// changes no column that the other writer has changed. Otherwise it needs the new read's `ETag` in `If-Match`.

@@ -22,7 +22,8 @@ pub(crate) const CALL_HEADER: &str = "ringfence-call";
 pub(crate) const MAX_RESENDS: u32 = 8;
 const MAX_INVOCATIONS: u32 = 32;
 const FIRST_DELAY: Duration = Duration::from_millis(10);
-const MAX_DELAY: Duration = Duration::from_secs(1);
+/// Shorter delays let writes starve if dozens of tasks keep writing one row.
+const MAX_DELAY: Duration = Duration::from_secs(5);
 /// The first copy of a request needs time to end.
 const MIN_RESEND_DELAY: Duration = Duration::from_millis(100);
 

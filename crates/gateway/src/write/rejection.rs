@@ -20,7 +20,7 @@ use tracing::debug;
 enum EarlierCopies {
     /// None has had another outcome, or can still have one.
     Excluded,
-    /// A further resend can get the response of one, or an answer to its lookup.
+    /// A further resend can get the response of one, or one to its lookup.
     Open,
     /// There are none, or the upstream cannot fence them out.
     Unfenced,
@@ -40,7 +40,7 @@ impl Write<'_> {
 
         if earlier == EarlierCopies::Open {
             debug!(
-                "the rejection settles nothing: the lookup has got no answer, or has found an earlier copy"
+                "the rejection settles nothing: the lookup has got no response, or has found an earlier copy"
             );
             sent.outcome = AttemptOutcome::NoEffect;
         } else if sent.outcome == AttemptOutcome::Failed

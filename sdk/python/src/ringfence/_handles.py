@@ -63,7 +63,7 @@ class Lease(BaseLease):
         The write passes if no other writer has changed its rows, or a resource that the function has read
         directly, since this call of the function first read. After a 412 or `503 busy`, the function is
         called again, even if it has ignored the status or raised for it. That happens up to 32 times, with
-        random pauses of at most 1 s. Any read counts, including a list or a search by POST. The function must
+        random pauses of at most 5 s. Any read counts, including a list or a search by POST. The function must
         decide from its own reads, and not from a copy that it is given.
 
         It reads and writes with `GuardAuth` or `GatewayAuth` of this run, which can be made outside it. Those

@@ -8,7 +8,8 @@ import { verdictOf } from "../request/verdict.js";
 
 const MAX_RESENDS = 8;
 const MIN_RESEND_PAUSE_MS = 100;
-const MAX_PAUSE_MS = 1000;
+/** Shorter pauses let writes starve if dozens of tasks keep writing one row. */
+const MAX_PAUSE_MS = 5000;
 
 /** Waits with full jitter, and throws `LeaseLost` as soon as the lease is lost. */
 export async function backOff(

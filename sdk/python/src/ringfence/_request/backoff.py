@@ -7,7 +7,8 @@ from .._common.time import now
 from .._lease.lease import LeaseState
 
 _FIRST_S = 0.01
-_MAX_S = 1.0
+# Shorter pauses let writes starve if dozens of tasks keep writing one row.
+_MAX_S = 5.0
 _CHECK_S = 0.05
 
 
