@@ -49,6 +49,9 @@ class Job:
     def record(self, grant, path="", **members):
         [(key, record)] = self.look_up(grant, path, **members).json()["records"].items()
         assert key == self.id
+        # A service with read positions returns the write's position even without its response.
+        if [name for name, _ in record.get("headers") or []] == ["ringfence-read-position"]:
+            del record["headers"]
         return {name: value for name, value in record.items() if value is not None}
 
 

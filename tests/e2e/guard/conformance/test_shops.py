@@ -223,7 +223,9 @@ def test_a_job_gets_a_header_approved_that_only_the_handler_reads(cluster, shop,
 
     def approved_commands(product):
         """Run a job to its end, and return the commands for which it has asked."""
-        job = client.assign_job(f"{shop.language}-header-{product}", [f"product/{product}/**"])
+        # Other tests leave optimistic leases on all products.
+        scope = ringfence.Scope(f"product/{product}/**", "optimistic")
+        job = client.assign_job(f"{shop.language}-header-{product}", [scope])
         url, commands = f"{shop.url}/products/{product}", []
 
         def edit():

@@ -17,7 +17,8 @@ def test_a_write_that_waits_for_the_migration_gets_its_verdict(empty, cleanup):
     agents = [cleanup.enter_context(psycopg.connect(dsn_of(empty), autocommit=True)) for _ in range(2)]
 
     def attempt():
-        return checked(read(empty), grant=grant_for("item/1").claims, resource="item/1", check_tables=True)
+        positions = read(empty).replace("reads=checked,", "")
+        return checked(positions, grant=grant_for("item/1").claims, resource="item/1", check_tables=True)
 
     outdated = attempt()
     assert write(empty, attempt(), UPDATE)["outcome"] == OK
