@@ -154,14 +154,20 @@ def test_the_agent_reads_again_after_a_persons_edit(binaries, env, tmp_path, cle
     start("service")
     wait_until("the shop has reached the cluster", gives_positions)
 
-    # The agent reads the old price, and its write waits for this transaction.
+    waits = set()
+
+    def has_tried_again():
+        blocked = """SELECT query_start FROM pg_stat_activity
+            WHERE datname = current_database() AND wait_event_type = 'Lock'"""
+        waits.update(observer.execute(blocked))
+        assert agent.running, agent.stderr
+        return len(waits) > 1
+
+    # The agent reads the old price. Its write waits for this transaction, and is rolled back at least once.
     with ann.transaction():
         ann.execute("UPDATE products SET cents = 200")
         agent = start("discount")
-        blocked = (
-            "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
-        )
-        wait_until("the agent writes", lambda: observer.execute(blocked).rowcount)
+        wait_until("the agent writes again", has_tried_again)
 
     assert agent.wait(60) == 0, agent.stderr
     assert agent.stdout == '{"cents":180}\n'
