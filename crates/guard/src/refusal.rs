@@ -460,7 +460,7 @@ impl From<Refusal> for Problem {
                 }
             }
             Reason::FingerprintConflict { state } | Reason::KeyRetired { state } => {
-                problem.state = Some(state)
+                problem.state = Some(state);
             }
             Reason::AnswerTooLarge { state, headers } => {
                 problem.state = Some(state);

@@ -477,15 +477,7 @@ fn of_write(refusal: &WriteRefusal) -> String {
             reread(change)
         ),
         WriteCause::OfCall(change, conflict) => of_call(change, *conflict),
-        WriteCause::Draft(change) => {
-            let described = of_change(change, "the draft does not have that change");
-            // An MCP tool cannot be called with `uses_drafts`.
-            if change.tools.is_empty() {
-                of_outdated_draft(&described)
-            } else {
-                format!("{REDRAFT}. {described}")
-            }
-        }
+        WriteCause::Draft(change) => of_draft(change),
         WriteCause::OtherResponse(change) if !change.tools.is_empty() => format!(
             "{resource} has changed since this run read it; repeat exactly these calls, and {DECIDE}: {}. If a \
              tool's result changes by itself, the operator must set `unseen_changes = \"warn\"` for the server",
@@ -519,22 +511,30 @@ fn of_write(refusal: &WriteRefusal) -> String {
         WriteCause::LeaseLost(lease, reason) => {
             format!("this run lost its lease {lease} ({reason}); acquire a lease on {resource}, {REREAD}")
         }
-        WriteCause::Lease(conflict, name) => {
-            let Conflict { run, lease, held_scope, held_since, .. } = &**conflict;
-            let name = name.as_ref().map(|name| format!(" \"{name}\"")).unwrap_or_default();
-            let purpose = conflict.purpose.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
-            let relation = match conflict.state {
-                LeaseState::Waiting => "has waited for",
-                LeaseState::Ended => "has a lock delay after holding",
-                LeaseState::Held | _ => "has held",
-            };
-            format!("{run}{name} {relation} {held_scope} since {held_since} ({lease}{purpose}); retry later")
-        }
+        WriteCause::Lease(conflict, name) => of_blocking_lease(conflict, name.as_ref()),
         WriteCause::Write(blocker) => of_blocker(blocker, resource),
         WriteCause::Identical(operation) => {
             format!("an identical request is in progress as {operation}; retry later")
         }
     }
+}
+
+fn of_draft(change: &UnseenChange) -> String {
+    let described = of_change(change, "the draft does not have that change");
+    // An MCP tool cannot be called with `uses_drafts`.
+    if change.tools.is_empty() { of_outdated_draft(&described) } else { format!("{REDRAFT}. {described}") }
+}
+
+fn of_blocking_lease(conflict: &Conflict, name: Option<&Reason>) -> String {
+    let Conflict { run, lease, held_scope, held_since, .. } = conflict;
+    let name = name.map(|name| format!(" \"{name}\"")).unwrap_or_default();
+    let purpose = conflict.purpose.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
+    let relation = match conflict.state {
+        LeaseState::Waiting => "has waited for",
+        LeaseState::Ended => "has a lock delay after holding",
+        LeaseState::Held | _ => "has held",
+    };
+    format!("{run}{name} {relation} {held_scope} since {held_since} ({lease}{purpose}); retry later")
 }
 
 fn of_blocker(blocker: &BlockingWrite, resource: &ResourceId) -> String {

@@ -1,5 +1,4 @@
 //! Generates the tables of proofs that the Python and TypeScript clients read. `RINGFENCE_RECORD=1` updates them.
-#![expect(clippy::unwrap_used, reason = "a test that can't go on has failed, and says why")]
 use ringfence_protocol::{
     ErrorCode,
     proof::{Proof, Rule},

@@ -334,21 +334,10 @@ impl StrictJob {
         task: Option<TaskReads>,
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        check_outside(
-            LeaseView::run(&self.taken),
-            "a step was called",
-            "call `retry_on_conflict` inside the step",
-        )
-        .map_err(JobError::from)?;
         let begin = call.begin.clone();
         let (step, is_rerunnable) = (begin.step.clone(), begin.rerunnable);
         let run = LeaseView::run(&self.taken);
-        if STEPPING.try_with(|outer| *outer == run).unwrap_or(false) {
-            return Err(invalid(format!(
-                "the step `{step}` was called inside another step; call them in turn"
-            ))
-            .into());
-        }
+        check_not_nested(run, &step)?;
         // The function can have an effect that no guard sees.
         if self.taken.is_frozen() {
             Box::pin(self.taken.wait_while_frozen()).await.map_err(JobError::from)?;
@@ -704,6 +693,14 @@ fn digest_of(arguments: &str) -> Result<Fingerprint, JobError> {
 struct StepCall {
     begin: BeginStep,
     arguments: Json,
+}
+
+fn check_not_nested(run: RunId, step: &impl fmt::Display) -> Result<(), JobError> {
+    check_outside(run, "a step was called", "call `retry_on_conflict` inside the step")?;
+    if STEPPING.try_with(|outer| *outer == run).unwrap_or(false) {
+        return Err(invalid(format!("the step `{step}` was called inside another step; call them in turn")));
+    }
+    Ok(())
 }
 
 fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Result<StepCall, JobError> {

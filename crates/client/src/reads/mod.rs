@@ -449,7 +449,7 @@ impl WriteReads {
                     run.note_written(origin, reader, &sent, &received, is_replay || !self.is_by_task());
                 }
                 Positions::OfInvocation(sent, _) => {
-                    run.note_written(origin, reader, sent, &received, !self.is_by_task())
+                    run.note_written(origin, reader, sent, &received, !self.is_by_task());
                 }
             });
             // The PUT of an invocation gives its task no new copy.

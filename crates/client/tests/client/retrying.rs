@@ -36,7 +36,9 @@ async fn edit_against(script: Vec<Reply>) -> (anyhow::Result<u16>, Service) {
     let service = Service::start(script).await;
     let ((lease, mut http), url) = (lease_and_http().await, service.url.clone());
     let call = async move { lease.retry_on_conflict(&mut http, async |http| edit(http, &url).await).await };
-    (tokio::spawn(call).await.unwrap(), service)
+    let mut task = tokio::task::JoinSet::new();
+    task.spawn(call);
+    (task.join_next().await.unwrap().unwrap(), service)
 }
 
 #[tokio::test]

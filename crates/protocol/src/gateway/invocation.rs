@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub struct Invocation {
     /// 32 lowercase hexadecimal digits.
+    #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9a-f]{32}$"))]
     pub id: String,
     /// False if the step has declared that it does not use the drafts of earlier steps.
     pub uses_drafts: bool,

@@ -1,5 +1,5 @@
 //! Full-scan checks that the tables of [`Gateway`] match each other, the leases and the operations, for tests.
-use super::{Gateway, invocations::Invocations};
+use super::{Gateway, invocation_records::Invocations};
 use crate::{
     lease::lessor::Lessor,
     operation::state::Operations,

@@ -2,61 +2,14 @@
 //!
 //! An invocation is checked like a run of its own. Its bases are therefore in [`Bases`](super::bases::Bases), under a
 //! *reader* ID that no run has. No request says that a function has returned, so new invocations displace the oldest.
-use super::{Gateway, bases::RunBases, read_positions::Positions};
-use crate::{limits, stored::digest::Digest};
-use alloc::collections::{BTreeMap, VecDeque};
+use super::{Gateway, bases::RunBases, invocation_records::InvocationRecord, read_positions::Positions};
+use crate::stored::digest::Digest;
+use alloc::collections::BTreeMap;
 use ringfence_protocol::{RunId, Tenant};
-use serde::{Deserialize, Serialize};
 
 /// Returns the ID under which an invocation reads.
 pub(crate) fn reader_of(run: RunId, invocation: &str) -> RunId {
     RunId::from_bits(u128::from_be_bytes(Digest::of(&(run, invocation)).to_bytes()))
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct InvocationRecord {
-    pub(crate) reader: RunId,
-    /// The version at which its first read began.
-    pub(crate) first_version: u64,
-    /// Its reads of each guarded upstream.
-    pub(crate) positions: BTreeMap<Digest, Positions>,
-    /// Whether a direct read did not fit in `positions`.
-    pub(crate) has_overflowed: bool,
-    bytes: usize,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Invocations {
-    /// In the order of eviction.
-    open: VecDeque<InvocationRecord>,
-    /// The readers whose records are gone, oldest first. Their writes must not pass for those without a read.
-    evicted: VecDeque<RunId>,
-}
-
-impl Invocations {
-    pub(super) fn readers(&self) -> impl Iterator<Item = RunId> {
-        self.open.iter().map(|record| record.reader)
-    }
-
-    fn take(&mut self, reader: RunId) -> Option<InvocationRecord> {
-        self.open.remove(self.open.iter().position(|record| record.reader == reader)?)
-    }
-
-    /// Evicts the first record if a limit is exceeded, and returns its reader. The last record always stays.
-    fn evict(&mut self) -> Option<RunId> {
-        let bytes: usize = self.open.iter().map(|record| record.bytes).sum();
-        let is_full = self.open.len() > limits::MAX_CALLS_PER_RUN || bytes > limits::MAX_BASIS_BYTES_PER_RUN;
-        if !is_full || self.open.len() == 1 {
-            return None;
-        }
-
-        let reader = self.open.pop_front()?.reader;
-        if self.evicted.len() == limits::MAX_EVICTED_CALLS_PER_RUN {
-            self.evicted.pop_front();
-        }
-        self.evicted.push_back(reader);
-        Some(reader)
-    }
 }
 
 impl Gateway {
@@ -120,7 +73,7 @@ impl Gateway {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::state::bases::Basis;
+    use crate::{gateway::state::bases::Basis, limits};
 
     const RUN: RunId = RunId::from_bits(0);
 

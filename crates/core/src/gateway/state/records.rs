@@ -1,7 +1,15 @@
-//! The records of the locks that active runs hold, and of the objects that they have created.
-use crate::operation::state::tables::Decision;
+//! The records of the locks that active runs hold, of the objects that they have created, and of their rejected bodies.
+use super::read_positions::Positions;
+use crate::{operation::state::tables::Decision, stored::digest::Digest};
 use ringfence_protocol::{Action, LeaseId, OperationId, Reason, ResourceId, RunId};
 use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RejectedBody {
+    pub(super) resource: ResourceId,
+    pub(super) body: (Digest, u64),
+    pub(super) positions: Positions,
+}
 
 /// The latest lock on a resource, until it is released or another lease is granted there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

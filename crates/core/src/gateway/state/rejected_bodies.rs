@@ -1,18 +1,10 @@
 //! The read positions with which a run's rejected bodies were first sent to a guard, which compares their columns.
-use super::{Gateway, read_positions::Positions};
+use super::{Gateway, read_positions::Positions, records::RejectedBody};
 use crate::stored::digest::Digest;
 use ringfence_protocol::{ResourceId, RunId};
-use serde::{Deserialize, Serialize};
 
 /// The bodies of a run's earlier rejections are dropped.
 const MAX_REJECTED_BODIES: usize = 64;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RejectedBody {
-    resource: ResourceId,
-    body: (Digest, u64),
-    positions: Positions,
-}
 
 impl Gateway {
     /// `body` is the digest of the upstream's name, and that of the body.

@@ -96,6 +96,16 @@ fn reach_of_write(rules: &CheckRules, creates: bool) -> Reach {
     }
 }
 
+/// The write of one object, as its own run has made it.
+struct OwnWrite<'a> {
+    operation: &'a Operation,
+    call: Option<&'a CallRecord>,
+    rules: &'a CheckRules,
+    written: &'a WrittenObjects,
+    record: &'a ChangeRecord,
+    is_checked: bool,
+}
+
 impl State {
     /// Records that an operation has taken effect, or may have. `call` is set for a write in transparent mode.
     pub(in crate::gateway::transparent) fn record_effect(
@@ -128,14 +138,12 @@ impl State {
         let is_certain = operation.state != OperationState::Failed;
         let has_bases = write.is_some() && is_certain && self.lessor.is_active_in(owner.0, run);
         let is_checked = write.is_some_and(|write| write.rules.read_check != ReadCheck::Off);
-        let has_passed = is_checked && operation.state == OperationState::Succeeded;
-        let is_partial = is_structured(rules, written);
         let invocation = call.and_then(|call| call.invocation);
 
         let version = self.gateway.changes_mut().advance();
         let change = Change { operation: operation.id, run, at: apply.wall };
         for (position, resource) in objects_of(rules, operation.resources()).into_iter().enumerate() {
-            let mut bases = self.bases_of(run, resource, rules);
+            let bases = self.bases_of(run, resource, rules);
             let of_invocation =
                 invocation.map(|it| self.bases_of(it.reader, resource, rules)).unwrap_or_default();
             let record = ChangeRecord {
@@ -153,44 +161,8 @@ impl State {
 
             // A new member does not advance the basis of its collection. A push advances that of its repository, below.
             if has_bases && reach != Reach::Below && rules.repository.is_none() {
-                if bases.is_empty() {
-                    let serial = self.gateway.bases_mut().next_serial(run);
-                    bases.push(Basis::at(version, StoredState::Unknown, serial));
-                }
-                let advanced = |basis: Basis| {
-                    let replaces_all = has_passed && (!is_partial || basis.state == StoredState::Missing);
-                    if operation.is_settled && effect.is_none() {
-                        return basis_after_unknown_outcome(basis, version);
-                    }
-                    let tool_calls = basis.tool_calls.after_write(&written.tool_results);
-                    Basis { tool_calls, ..basis_after_write(basis, &record, replaces_all) }
-                };
-                if is_checked && !rules.kind.is_conditional() && invocation.is_none_or(|it| it.uses_drafts) {
-                    self.advance_pins(run, resource, advanced);
-                } else {
-                    let advanced = |pin| basis_after_write(pin, &record, false);
-                    // The serials of an invocation are not those of its run.
-                    let read: Vec<_> =
-                        of_invocation.iter().map(|it| Basis { serial: 0, ..it.clone() }).collect();
-                    let checked = if invocation.is_some() { &read } else { &bases };
-                    let is_partial = record.altered.is_some();
-                    self.advance_current_pins(run, resource, (checked, version, is_partial), advanced);
-                }
-                for basis in bases {
-                    let mut copies = copies_after_write(&basis, &record, rules, has_passed);
-                    copies.has_invocation_write |= invocation.is_some();
-                    self.gateway.bases_mut().put_object(owner, resource, Basis { copies, ..advanced(basis) });
-                }
-                // A resend must not conflict with this copy.
-                if let Some(invocation) = invocation {
-                    for basis in of_invocation {
-                        let basis = Basis { version, ..basis_after_unknown_outcome(basis, version) };
-                        self.gateway.bases_mut().put_object((owner.0, invocation.reader), resource, basis);
-                    }
-                }
-                if rules.extent == Extent::Container {
-                    self.gateway.clear_states_below(owner, resource);
-                }
+                let own = OwnWrite { operation, call, rules, written, record: &record, is_checked };
+                self.advance_bases(owner, resource, &own, (bases, of_invocation));
             }
 
             // A write that has altered nothing is not a change for other runs.
@@ -201,6 +173,60 @@ impl State {
 
         if has_bases {
             self.record_reported_objects(owner, operation, (rules, creates), written, version);
+        }
+    }
+
+    /// Moves the bases of a written object past the write: those of its run, and those of its invocation.
+    fn advance_bases(
+        &mut self,
+        owner: Owner<'_>,
+        resource: &ResourceId,
+        own: &OwnWrite<'_>,
+        (mut bases, of_invocation): (Vec<Basis>, Vec<Basis>),
+    ) {
+        let &OwnWrite { operation, call, rules, written, record, is_checked } = own;
+        let (run, version) = (owner.1, record.version);
+        let has_passed = is_checked && operation.state == OperationState::Succeeded;
+        let is_partial = is_structured(rules, written);
+        let is_reported = call.and_then(|call| call.check.as_deref()).is_some_and(|it| it.effect.is_some());
+        let invocation = call.and_then(|call| call.invocation);
+
+        if bases.is_empty() {
+            let serial = self.gateway.bases_mut().next_serial(run);
+            bases.push(Basis::at(version, StoredState::Unknown, serial));
+        }
+        let advanced = |basis: Basis| {
+            let replaces_all = has_passed && (!is_partial || basis.state == StoredState::Missing);
+            if operation.is_settled && !is_reported {
+                return basis_after_unknown_outcome(basis, version);
+            }
+            let tool_calls = basis.tool_calls.after_write(&written.tool_results);
+            Basis { tool_calls, ..basis_after_write(basis, record, replaces_all) }
+        };
+        if is_checked && !rules.kind.is_conditional() && invocation.is_none_or(|it| it.uses_drafts) {
+            self.advance_pins(run, resource, advanced);
+        } else {
+            let advanced = |pin| basis_after_write(pin, record, false);
+            // The serials of an invocation are not those of its run.
+            let read: Vec<_> = of_invocation.iter().map(|it| Basis { serial: 0, ..it.clone() }).collect();
+            let checked = if invocation.is_some() { &read } else { &bases };
+            let is_partial = record.altered.is_some();
+            self.advance_current_pins(run, resource, (checked, version, is_partial), advanced);
+        }
+        for basis in bases {
+            let mut copies = copies_after_write(&basis, record, rules, has_passed);
+            copies.has_invocation_write |= invocation.is_some();
+            self.gateway.bases_mut().put_object(owner, resource, Basis { copies, ..advanced(basis) });
+        }
+        // A resend must not conflict with this copy.
+        if let Some(invocation) = invocation {
+            for basis in of_invocation {
+                let basis = Basis { version, ..basis_after_unknown_outcome(basis, version) };
+                self.gateway.bases_mut().put_object((owner.0, invocation.reader), resource, basis);
+            }
+        }
+        if rules.extent == Extent::Container {
+            self.gateway.clear_states_below(owner, resource);
         }
     }
 

@@ -215,15 +215,7 @@ impl State {
                 basis.version.max(basis.state_version) < start_version
                     && basis.copies.last_read >= start_version
             });
-            // After a listing, no change is known, so the same body must pass once the run has read the object.
-            for finding in findings.iter().filter(|finding| finding.rule != Rule::OnlyListed) {
-                if finding.is_of_invocation {
-                    self.note_invocation_conflict(write, finding.position);
-                    continue;
-                }
-                self.mark_rejected(write, finding);
-                self.note_stale_pins(write, finding.position, matches!(finding.rule, Rule::OwnChange(_)));
-            }
+            self.note_findings(write, &findings);
             let resource = change.resource.clone();
             let cause = match findings[0].rule {
                 Rule::ReadRequired | Rule::OnlyListed => WriteCause::Unread,
@@ -256,6 +248,19 @@ impl State {
         }
         check.skipped = write.inspection.map(|inspection| inspection.skipped.clone()).unwrap_or_default();
         Verdict::Pass(check)
+    }
+
+    /// Records a rejection, so that the next read of each object counts.
+    fn note_findings(&mut self, write: &Candidate<'_>, findings: &[Finding<'_>]) {
+        // After a listing, no change is known, so the same body must pass once the run has read the object.
+        for finding in findings.iter().filter(|finding| finding.rule != Rule::OnlyListed) {
+            if finding.is_of_invocation {
+                self.note_invocation_conflict(write, finding.position);
+                continue;
+            }
+            self.mark_rejected(write, finding);
+            self.note_stale_pins(write, finding.position, matches!(finding.rule, Rule::OwnChange(_)));
+        }
     }
 
     /// Returns the basis of a finding, if a read has shown the run its change without advancing it.
