@@ -129,9 +129,9 @@ def code_lines(code):
 
 
 def test_the_readme_quotes_tested_programs():
-    service, job = blocks(README, "python")
+    service, agent, job = blocks(README, "python")
     assert code_lines(job) <= code_lines((REPOSITORY / "examples/takeover.py").read_text())
-    assert code_lines(service) <= code_lines("".join(blocks("guides/guard-python.md", "python")))
+    assert code_lines(service + agent) <= code_lines("".join(blocks("guides/guard-python.md", "python")))
 
 
 def test_the_readme_quotes_the_benchmark_report():

@@ -91,9 +91,12 @@ def test_runs_share_a_renewal_until_their_creators_token_fails(connect, relay, t
     def is_creators(request: Received) -> bool:
         return request.path == RENEW and request.headers["Authorization"].endswith(tenant.orchestrator.token)
 
-    leases = leases_of_runs(connect(url=relay.url), 6)
-    await_renewals(leases)
-    assert any(len(renewed_by(request)) > 1 and is_creators(request) for request in relay.to(RENEW))
+    # Of twelve leases, two are due within a tenth of their interval, however slowly they were acquired.
+    leases = leases_of_runs(connect(url=relay.url), 12)
+    wait_until(
+        "runs share a renewal",
+        lambda: any(len(renewed_by(request)) > 1 and is_creators(request) for request in relay.to(RENEW)),
+    )
 
     relay.before = lambda request: refusal(renewed_by(request)) if is_creators(request) else None
     await_renewals(leases)
