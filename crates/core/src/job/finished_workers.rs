@@ -10,7 +10,10 @@ use crate::{
     permission::Caller,
     state::State,
 };
-use ringfence_protocol::{RunId, api::AttemptEnd};
+use ringfence_protocol::{
+    RunId,
+    api::{AttemptEnd, RunState},
+};
 
 impl State {
     /// Like [`Self::subject`], but also accepts the ended run of a worker that has finished its job.
@@ -28,7 +31,7 @@ impl State {
     pub(crate) fn subject_for(&self, actor: &Actor, request: &RequestKind) -> Result<Subject, Refusal> {
         let is_finish = matches!(request, RequestKind::Job(request) if matches!(
             **request,
-            JobRequest::Finish(_) | JobRequest::FinishAndWithdraw(_) | JobRequest::FinishUnapplied { .. }
+            JobRequest::Finish(_) | JobRequest::FinishAndWithdraw(_) | JobRequest::FinishUnapplied { .. } | JobRequest::Load { .. }
         ));
         let is_own_end =
             matches!(request, RequestKind::EndRun { run, revoke: false, .. } if *actor == Actor::Run(*run));
@@ -36,9 +39,15 @@ impl State {
     }
 
     fn finished_worker(&self, run: RunId) -> Option<Subject> {
-        let (record, job) = (self.lessor.run(run)?, self.jobs.record(self.jobs.job_id_of(run)?)?);
-        let has_finished =
-            job.attempts.iter().any(|it| it.run == run && it.end == Some(AttemptEnd::Finished));
+        let record = self.lessor.run(run)?;
+        let has_finished = match self.jobs.current_id(self.jobs.job_of_run(run)?) {
+            Some(id) => {
+                let attempts = &self.jobs.record(id)?.attempts;
+                attempts.iter().any(|it| it.run == run && it.end == Some(AttemptEnd::Finished))
+            }
+            // A busy cluster archives a job at once. `finish` then has it loaded, and is checked again.
+            None => record.state == RunState::Ended && !self.jobs.is_job_id(run),
+        };
         (has_finished && self.features().ends_run_at_finish()).then(|| Subject {
             caller: Caller::Run,
             tenant: Some(record.tenant.clone()),
