@@ -28,14 +28,19 @@ def inventory(cluster, postgres, tmp_path_factory):
 
 
 def test_a_copy_that_arrives_after_the_lookup_is_fenced_out(inventory):
-    """The resend has the same lease and arrives later, so only the lookup can have fenced the copy out."""
+    """The lookup follows the resend, which has the same lease. So only it can have fenced the copy out."""
     inventory.tenant.set_rules({"scope": "shop/port/1", "approval": "per_operation"})
     inventory.db.execute(ROWS + "; DELETE FROM port WHERE id > 1")
     late = []
 
     def delay(first_copy):
-        def overtake(resend):
+        def follow(lookup):
+            found = lookup()
             late.append(first_copy())
+            return found
+
+        def overtake(resend):
+            inventory.relay.at_next("LOOKUP", 1, follow)
             return resend()
 
         inventory.relay.at_next("DELETE", 1, overtake)

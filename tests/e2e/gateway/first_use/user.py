@@ -2,20 +2,28 @@
 
 import json
 import os
-import select
 import signal
 import uuid
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Self
 
 from gateway.presets.git_servers import OWNER, HttpBackend
-from harness import Binaries
+from harness import Binaries, wait_until
 
 from .project import Project
 
 GIT = "ringfence exec -- git"
 BACKGROUND_OPTIONS = {"--background", "--until-end-of-input"}
+
+
+def has_exited(pid: int) -> bool:
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    return "State:\tZ" in status and "Threads:\t1\n" in status
 
 
 def kill(pids: list[int], awaited: list[int]) -> None:
@@ -24,11 +32,7 @@ def kill(pids: list[int], awaited: list[int]) -> None:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     for pid in awaited:
-        with suppress(ProcessLookupError), ExitStack() as stack:
-            descriptor, exits = os.pidfd_open(pid), select.poll()
-            stack.callback(os.close, descriptor)
-            exits.register(descriptor)
-            assert exits.poll(60_000), f"process {pid} still runs"
+        wait_until(f"process {pid} has exited", partial(has_exited, pid), 60)
 
 
 class User(Project):

@@ -25,11 +25,11 @@ class Relay(MockUpstream):
         self._faults[method, str(product)] = fault, needs_version
 
     def _relay(self, request: Received) -> Reply:
-        key = request.method, re.split(r"\D", request.path)[-1]
+        method = "LOOKUP" if "ringfence-lookup" in request.headers else request.method
+        key = method, re.split(r"\D", request.path)[-1]
         fault, needs_version = self._faults.get(key, (None, False))
-        is_lookup = "ringfence-lookup" in request.headers
         has_condition = "if-match" in request.headers or "ringfence-read-position" in request.headers
-        if not fault or is_lookup or (needs_version and not has_condition):
+        if not fault or (needs_version and not has_condition):
             return self._deliver(request)
 
         del self._faults[key]

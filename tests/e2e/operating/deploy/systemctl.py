@@ -4,6 +4,7 @@ Usage: systemctl.py DIRECTORY VERB [--now] UNIT. The directory receives UNIT.pid
 sandbox, and a service that exits stays down, so that a restart cannot hide a crash.
 """
 
+import ctypes
 import os
 import select
 import shlex
@@ -13,6 +14,16 @@ import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
+
+SYS_PIDFD_OPEN = 434
+
+
+def pidfd_open(pid: int) -> int:
+    """conda-forge builds Python without `os.pidfd_open`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), f"pidfd_open({pid}) failed")
+    return descriptor
 
 
 def setting(unit: str, key: str) -> list[str]:
@@ -50,7 +61,7 @@ def start(directory: Path, unit: str) -> None:
         Path(path).chmod(0o666)
         pid = spawn(directory, unit, path)
         pid_file.write_text(str(pid))
-        exited = os.pidfd_open(pid)
+        exited = pidfd_open(pid)
         while exited not in select.select([notifications.fileno(), exited], [], [])[0]:
             if b"READY=1" in notifications.recv(4096):
                 return
@@ -61,9 +72,9 @@ def start(directory: Path, unit: str) -> None:
 def stop(pid_file: Path, signal_number: int = signal.SIGTERM) -> None:
     with (
         suppress(FileNotFoundError, ProcessLookupError),
-        open(os.pidfd_open(int(pid_file.read_text()))) as process,
+        open(pidfd_open(pid := int(pid_file.read_text()))) as process,
     ):
-        signal.pidfd_send_signal(process.fileno(), signal_number)
+        os.kill(pid, signal_number)
         exit_event = select.poll()
         exit_event.register(process, select.POLLIN)
         exit_event.poll()
