@@ -128,6 +128,7 @@ pub struct Observation {
     pub tool_result: Option<ToolResult>,
     /// The ID in the request's `Ringfence-Call`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9a-f]{32}$"))]
     pub invocation: Option<String>,
 }
 
