@@ -347,8 +347,7 @@ LANGUAGE sql STABLE AS $$
             WHEN ringfence.is_parentless(array_to_string(resources, ',')) THEN '; `~null` marks a row without a parent, which has no URL '
                 'to read, so read and write inside `retry_on_conflict`, or in a new run'
             ELSE '; read each resource at its own URL, without a query, and check whether your change is still needed'
-                || CASE error WHEN 'stale_version' THEN '; no other read helps, so if one has no such URL, read and write inside '
-                    '`retry_on_conflict`, or in a new run' ELSE '' END END))
+                || CASE error WHEN 'stale_version' THEN '; any other read counts only inside `retry_on_conflict`, or in a new run' ELSE '' END END))
 $$;
 
 CREATE FUNCTION ringfence.invalid_positions() RETURNS jsonb LANGUAGE sql STABLE AS $$
