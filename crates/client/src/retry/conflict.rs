@@ -7,6 +7,10 @@ use crate::{
 };
 use bytes::Bytes;
 use http::Response;
+use serde_json::Value;
+use std::time::Duration;
+
+const MAX_GRANT_DELAY: Duration = Duration::from_secs(10);
 
 /// With the value `final`, the gateway says that another invocation cannot help.
 const CONFLICT_HEADER: &str = "ringfence-conflict";
@@ -45,6 +49,13 @@ impl Conflict {
             None => (ErrorKind::Stale, at_gateway.then_some(FINAL_AT_GATEWAY)),
         };
         Some(Box::new(Self { response: response.clone(), kind, final_advice }))
+    }
+
+    /// Returns how long a guard behind a gateway will still reject grants, as it does after a restart of its database.
+    pub(super) fn grant_delay(&self) -> Duration {
+        let problem: Value = serde_json::from_slice(self.response.body()).unwrap_or_default();
+        let delay_ms = problem["retry_after_ms"].as_u64().filter(|_| problem["field"] == "grant");
+        Duration::from_millis(delay_ms.unwrap_or(0)).min(MAX_GRANT_DELAY)
     }
 
     pub(super) const fn is_final(&self) -> bool {

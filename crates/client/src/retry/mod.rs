@@ -146,6 +146,8 @@ impl Invocation {
 pub(crate) struct Retries {
     lease: LeaseView,
     invocations: u32,
+    /// The least delay before the next invocation.
+    min_delay: Duration,
     lost_key: Arc<Mutex<Option<IdempotencyKey>>>,
 }
 
@@ -156,7 +158,7 @@ impl Retries {
             "`retry_on_conflict` was called",
             "make the two calls one after the other",
         )?;
-        Ok(Self { lease: lease.clone(), invocations: 0, lost_key: Arc::default() })
+        Ok(Self { lease: lease.clone(), invocations: 0, min_delay: Duration::ZERO, lost_key: Arc::default() })
     }
 
     pub(crate) fn next_invocation(&mut self) -> Invocation {
@@ -169,7 +171,7 @@ impl Retries {
 
     /// Runs an invocation's future. Returns the result of the call, or `None` if the function is to be called again.
     pub(crate) async fn run<T, E: From<JobError>>(
-        &self,
+        &mut self,
         invocation: &Invocation,
         future: impl Future<Output = Result<T, E>>,
     ) -> Option<Result<T, E>> {
@@ -182,7 +184,8 @@ impl Retries {
             {
                 Some(Err(conflict.into_error().into()))
             }
-            WriteState::Open(Some(_)) => {
+            WriteState::Open(Some(conflict)) => {
+                self.min_delay = conflict.grant_delay();
                 tracing::debug!(
                     self.invocations,
                     "the write has met a conflict, so the function is called again"
@@ -199,6 +202,6 @@ impl Retries {
     }
 
     pub(crate) async fn back_off(&self) -> Result<(), JobError> {
-        Ok(self.lease.sleep(delay_after(self.invocations)).await?)
+        Ok(self.lease.sleep(delay_after(self.invocations).max(self.min_delay)).await?)
     }
 }

@@ -10,7 +10,7 @@ import type { WritePositions } from "./reads.js";
 const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 /** A renewal that is already in progress can bring another outdated grant. */
 const MAX_RENEWALS = 3;
-const MAX_GRANT_PAUSE_MS = 10_000;
+export const MAX_GRANT_PAUSE_MS = 10_000;
 
 /** The settings of one `guardFetch` or `gatewayFetch`. */
 export interface Adapter {

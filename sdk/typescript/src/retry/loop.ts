@@ -15,6 +15,7 @@ import { withChanges } from "../request/changes.js";
 import { problemOf } from "../request/evidence.js";
 import { enclosingAttempts } from "../request/invocation.js";
 import { keyOf, labelOf } from "../request/prepare.js";
+import { MAX_GRANT_PAUSE_MS } from "../request/send.js";
 import { refuseInTry, tries } from "../request/tries.js";
 import { backOff } from "./resend.js";
 import { type Conflict, mistake, Try } from "./try.js";
@@ -63,8 +64,14 @@ export async function retryOnConflict<T>(
     if (conflict.final || count === MAX_TRIES) throw await rejection(conflict, cause);
     step?.dropRejection(conflict.request);
     sharedKey = current.sharedKey;
-    await backOff(lease, count);
+    await backOff(lease, count, await grantPauseMs(conflict.response));
   }
+}
+
+/** Returns how long a guard behind a gateway will still reject grants, as it does after a restart of its database. */
+async function grantPauseMs(response: Response): Promise<number> {
+  const { field, retry_after_ms } = (await problemOf(response).catch(() => undefined)) ?? {};
+  return field === "grant" ? Math.min(retry_after_ms ?? 0, MAX_GRANT_PAUSE_MS) : 0;
 }
 
 function checkCaller(isInStep: boolean): void {

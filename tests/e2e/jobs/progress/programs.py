@@ -143,7 +143,7 @@ class Program:
 
     def step_options(self, task: Task) -> dict[str, bool]:
         """Only `retry_on_conflict` heeds this."""
-        return {"uses_drafts": task.kind == "draft"}
+        return {} if task.kind == "draft" else {"uses_drafts": False}
 
     def resolve(self, function: Callable[[], Any]) -> Any:
         """Run a function that makes the task's write."""
@@ -202,6 +202,10 @@ class Loop(Program):
             else:
                 copy, headers = self._read_again(task, ticket, conflict)
             response = self.save(task, copy, task.decide(copy), is_blind=False, **headers)
+            # A rewrite of the table outdates reads when the guard notices it, which a gateway's own 412 delays.
+            has_reached_guard = response.status_code != 412 or "resources" in response.json()
+            if self.history.gateway and has_reached_guard and self.history.storm.notice_rewrite():
+                self.history.progress.note_event()
             if response.status_code == 412 and "`uses_drafts`" in response.text:
                 Call(self.history, self.driver, self.is_job).edit(task, ticket, created)
                 return
@@ -214,6 +218,10 @@ class Loop(Program):
             self._rejected.add(task.number)
             conflict.rereads = sorted({*conflict.rereads, *resources_in(response)})
             conflict.asks_for_etag |= "If-Match" in response.text
+
+    def step_options(self, task: Task) -> dict[str, bool]:
+        """A loop turns to `retry_on_conflict` only if the gateway advises that."""
+        return super().step_options(task) if self.history.gateway else {}
 
     def _read_again(self, task: Task, ticket: int, conflict: Conflict) -> tuple[Row, dict[str, str]]:
         self.driver.call("try", rereads=conflict.rereads)

@@ -89,7 +89,7 @@ class Storm:
         self.others: set[int] = set()
         """The numbers of the other writers' entries in the log."""
         self.job: str | None = None
-        self.is_worker_replaced = False
+        self.is_worker_replaced = self.has_unnoticed_rewrite = False
         self.trace: list[str] = []
         self.errors: list[Exception] = []
         """Those of the storm itself, which the client would take for a lost response."""
@@ -100,6 +100,11 @@ class Storm:
         if task.number > self._last_task:
             names = self._aimed.get(task.kind)
             self._last_task, self._next_aimed = task.number, names.pop() if names else None
+
+    def notice_rewrite(self) -> bool:
+        """Return whether the table was rewritten since the guard last checked a write."""
+        was_unnoticed, self.has_unnoticed_rewrite = self.has_unnoticed_rewrite, False
+        return was_unnoticed
 
     def has_outdated(self, ticket: int) -> bool:
         """Return whether anything can have outdated a copy of the ticket."""
@@ -190,6 +195,7 @@ class Storm:
                 testbed.db.execute("SELECT ringfence.compact(%s)", [f"shop/tickets/{self._ticket}"])
             case ["vacuum"]:
                 testbed.db.execute("VACUUM (FULL, FREEZE, ANALYZE) tickets, ringfence.changes")
+                self.has_unnoticed_rewrite = True
             case ["new column"]:
                 testbed.db.execute("ALTER TABLE tickets ADD spare text; ALTER TABLE tickets DROP spare")
             case ["protect"]:

@@ -11,6 +11,7 @@ from .._lease.step_context import current_step, step_of
 from .._request.attempt import CURRENT
 from .._request.backoff import backoff_s, pause
 from .._request.changes import describe_changes
+from .._request.grants import grant_delay_s
 from .._request.invocation import THREAD_ADVICE, Invocation, InvokedWrite
 from .._request.reads import reads_of
 from .._request.responses import field_of
@@ -60,7 +61,7 @@ async def retry_on_conflict(lease: LeaseState, function: Callable[[], Any]) -> A
             raise _rejection(write, reason) from error
         log.debug("%s got the status %d, so its function is called again", write, write.response.status_code)
         lost = invocation.lost_write()
-        await pause(lease, backoff_s(number), lease.blocking)
+        await pause(lease, max(backoff_s(number), grant_delay_s(write.response)), lease.blocking)
 
 
 def _check_context() -> None:

@@ -36,6 +36,12 @@ def _is_frozen(request: Any) -> bool:
     return bool(freeze_of(request.headers[GRANT]))
 
 
+def grant_delay_s(response: Any) -> float:
+    """Return how long a guard will still reject new grants, as it does after a restart of its database."""
+    delay_ms = field_of(response, "retry_after_ms") if field_of(response, "field") == "grant" else None
+    return min(max(delay_ms / 1000, 0), _MAX_DELAY_S) if isinstance(delay_ms, int) else 0
+
+
 async def renew_grant(lease: LeaseState, request: Any, response: Any, blocking: bool = True) -> bool:
     """Return whether the guard has asked for a newer grant, and the request can be resent with one."""
     error = field_of(response, "error")
@@ -45,10 +51,9 @@ async def renew_grant(lease: LeaseState, request: Any, response: Any, blocking: 
         return False
 
     hold, rejected = lease.hold, request.headers[GRANT]
-    outdated, delay_ms = rejected, field_of(response, "retry_after_ms")
-    if isinstance(delay_ms, int) and delay_ms > 0 and is_repeatable(request):
-        # After a restart of its database, a guard also rejects the grants that are signed during this time.
-        await pause(lease, min(delay_ms / 1000, _MAX_DELAY_S), blocking)
+    outdated = rejected
+    if (delay_s := grant_delay_s(response)) and is_repeatable(request):
+        await pause(lease, delay_s, blocking)
         outdated = hold.grant
     await replace_grant(lease, outdated, blocking)
     await wait_while_frozen(lease, blocking)
