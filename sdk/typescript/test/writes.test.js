@@ -55,6 +55,22 @@ describeVectors(
 
 it("retains as many keys as the other clients", () => assert.equal(MAX_OPEN, vectors("write-keys").limit));
 
+it("keeps a lost write's key after a gateway's read by POST, but not after its write", async () => {
+  const retryAfter = async (headers) => {
+    const keys = new WriteKeys();
+    const post = async (body, respond) => {
+      const request = await prepare(TARGET, { method: "POST", body });
+      await keys.send({ isGateway: true }, request, async () => respond());
+      return keyOf(request);
+    };
+    const lost = await post("ship", () => new Response(null, { status: 504 }));
+    await post("search", () => new Response(null, { headers }));
+    assert.equal(await post("ship", () => new Response()), lost);
+  };
+  await retryAfter({});
+  await assert.rejects(retryAfter({ "Ringfence-Operation": "op_1" }), { name: "InvalidRequest" });
+});
+
 describeVectors("the keys", "write-keys", async ({ method = "POST", limit, writes, evicted = [] }, t) => {
   const [keys, seen, warn] = [new WriteKeys(limit), [], t.mock.method(console, "warn", () => {})];
   for (const { body, lease = "A", given, gets, key, refused } of writes) {

@@ -68,8 +68,11 @@ export class WriteKeys {
     if (key) request.init.headers.set("Idempotency-Key", key);
     request.hasLostCopy = earlier?.mayHaveEffect;
     let verdict: Verdict = { evidence: "unknown", key: "open" };
+    let isRead = false;
     try {
       const response = await send();
+      // Only the gateway knows that a POST is a read, such as a search.
+      isRead = adapter.isGateway && response.ok && !response.headers.has("Ringfence-Operation");
       // `retryOnConflict` sets `hasLostCopy` when it resends the write.
       verdict = await verdictOf(
         response,
@@ -82,7 +85,7 @@ export class WriteKeys {
       if (error instanceof AlreadyWritten) verdict = { evidence: "done", key: "free" };
       throw error;
     } finally {
-      if (verdict.evidence === "rejected") retract?.();
+      if (verdict.evidence === "rejected" || isRead) retract?.();
       if (verdict.evidence === "done") for (const open of overwritten) this.#open.delete(open);
       if (verdict.key !== "free" && key)
         this.#keep({
