@@ -202,7 +202,7 @@ class Loop(Program):
             else:
                 copy, headers = self._read_again(task, ticket, conflict)
             response = self.save(task, copy, task.decide(copy), is_blind=False, **headers)
-            # A rewrite of the table outdates reads when the guard notices it, which a gateway's own 412 delays.
+            # A table's rewrite outdates reads when the guard notices it, which a gateway's own 412 delays.
             has_reached_guard = response.status_code != 412 or "resources" in response.json()
             if self.history.gateway and has_reached_guard and self.history.storm.notice_rewrite():
                 self.history.progress.note_event()

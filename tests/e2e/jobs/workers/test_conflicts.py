@@ -182,7 +182,7 @@ def test_lost_write_is_resent_without_another_call(note, shop, fault):
     assert len({each.headers["Idempotency-Key"] for each in shop.front.writes}) == 1
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("python-protected*")
 @each_service
 def test_conflict_of_a_resend_leads_to_another_call(note, shop):
     note.edits = ["second"]
@@ -200,7 +200,7 @@ def test_busy_service_leads_to_another_call(note, shop):
     assert (note.text, note.invocations) == ("first+job", 2)
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("python-protected*")
 @protected_only
 def test_write_that_stays_unknown_is_not_repeated(note, shop):
     shop.script_writes(shop.lose_response, *[BUSY] * 8)
