@@ -21,7 +21,9 @@ pub use held::{Ending, HeldLease};
 pub(crate) use job::JobSource;
 pub use job::TakenJob;
 pub use keeper::{Keeper, Renewals};
-pub(crate) use outdated::{GrantRenewals, wants_newer_grant};
+pub(crate) use outdated::GrantRenewals;
+#[cfg(feature = "reqwest")]
+pub(crate) use outdated::wants_newer_grant;
 pub(crate) use revocations::Revocations;
 pub use view::{Authority, LeaseView, Lost, Status};
 
