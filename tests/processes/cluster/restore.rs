@@ -213,7 +213,11 @@ async fn restore_from_the_last_disk_loses_nothing_and_leaves_it_unchanged() {
     for at in 0..300 {
         leases.push(acquire(&client, &format!("svc/{at}"), 600_000).await);
     }
+
+    // Any two disks commit an entry, so even the leader's can lag. With a node down, a commit needs both others.
     let survivor = cluster.leader().await;
+    cluster.kill(survivor % 3 + 1);
+    leases.push(acquire(&client, "svc/last", 600_000).await);
     for id in 1..=3 {
         cluster.kill(id);
     }
