@@ -51,7 +51,7 @@ def test_handler_can_spare_the_continuation_without_a_take(outdated):
     assert order.job["state"] == "canceled"
 
 
-@pytest.mark.matrix_except("expired-*-python-*", "paused-*-typescript-*")
+@pytest.mark.matrix_except("python-expired-*", "typescript-paused-*")
 @guard_only
 @pytest.mark.parametrize("canceler", ["other client", "no failed take", "declared"])
 def test_any_other_cancel_by_the_first_id_ends_the_job(client, driver, outdated, canceler):
