@@ -17,7 +17,9 @@ pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher)
     let Some(tenant) = &record.tenant else { return keys };
     keys.push(by_tenant(cipher, tenant));
     keys.extend(record.run.map(|run| by_run(cipher, tenant, run)));
-    keys.extend(record.scopes().iter().map(|scope| by_scope(cipher, tenant, scope.as_str())));
+    keys.extend(
+        record.scopes().iter().chain(pool_of(record)).map(|scope| by_scope(cipher, tenant, scope.as_str())),
+    );
     keys.extend(record.operation.map(|operation| by_operation(cipher, tenant, operation)));
     let written = record.resource.as_ref().filter(|_| is_write_receipt(record));
     keys.extend(written.map(|scope| by_write(cipher, tenant, scope.as_str())));
@@ -91,8 +93,13 @@ pub(in crate::audit) fn by_webhook_event(cipher: &RecordCipher) -> u64 {
     cipher.lookup_key(6, &"-".parse().expect("a tenant"), &[])
 }
 
-/// Returns whether any of the record's scopes contains `scope`.
+/// Returns the pool in the record of a wait. The record names only the fixed scopes as its resources.
+fn pool_of(record: &AuditRecord) -> &[Scope] {
+    record.lease_details.as_ref().map_or(&[], |details| &details.pool)
+}
+
+/// Returns whether any of the record's scopes, or a member of its pool, contains `scope`.
 pub(in crate::audit) fn concerns(record: &AuditRecord, scope: &Scope) -> bool {
-    let mut scopes = record.resource.iter().chain(&record.resources);
+    let mut scopes = record.resource.iter().chain(&record.resources).chain(pool_of(record));
     scopes.any(|of| of.contains(scope))
 }
