@@ -6,6 +6,7 @@ import { ShortList } from "../components/short-list.js";
 import { Text } from "../components/text.js";
 import { get } from "../lib/api.js";
 import { useApi, usePoll } from "../lib/poll.js";
+import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
 
 /** @import { Page } from "../explore/types.js" */
@@ -82,7 +83,10 @@ export function useConflicts(approval) {
   const requests = data?.items.filter((/** @type {any} */ { id }) => id !== approval.operation_id) ?? [];
 
   const items = [...(holders ?? []).map(showHolder), ...requests.map(showRequest)];
-  if (items.length > 0) return html`<${ShortList} items=${items} noun="conflicts" class="stack tight" />`;
+  if (items.length > 0) {
+    return html`<${ShortList} items=${items} noun="conflicts" class="stack tight" />
+      ${data?.next_cursor && html`<p class="hint">Only the oldest ${MAX_REQUESTS} requests were read. See <a href=${urls.inbox({ q: approval.resource })}>all of them</a>.</p>`}`;
+  }
   if (error) return html`<strong>Could not be loaded</strong>`;
   const isLoading = !holders || (approval.resource && !data);
   return isLoading ? html`<span class="muted">Loading…</span>` : null;

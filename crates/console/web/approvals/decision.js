@@ -67,7 +67,7 @@ function Subject({ approval, extent: { operation, summary }, inFull }) {
       <${RawCommand} call=${call} fingerprint=${fingerprint} />`;
   }
   return html`${changes || html`<p class="effect"><${Text} value=${effect} /></p>`}
-    <${DefinitionList} items=${[run, furtherActions(operation), ["Fingerprint", html`<span class="mono">${fingerprint}</span>`]]} />
+    <${DefinitionList} items=${[run, ...furtherResources(operation, summary?.rows), furtherActions(operation), ["Fingerprint", html`<span class="mono">${fingerprint}</span>`]]} />
     ${inFull && hasCommand(approval) && html`<${Command} command=${command} steps=${steps} />`}`;
 }
 
@@ -110,5 +110,12 @@ export function DecisionDialog({ decision: { verb, approval }, extent, isPending
   return html`<${ConfirmDialog} ...${options} onClose=${onClose} blocked=${blocked}>
     ${verb === "approve" && approval.reversible === false && html`<p class="irreversible">This action cannot be undone.</p>`}
     <${Subject} approval=${approval} extent=${extent} inFull=${verb === "approve"} />
+    ${
+      verb === "deny" &&
+      !isAdmission(approval) &&
+      html`<p>
+        The operation is canceled, and a retry gets the same denial. This does not cancel its job, which may keep its write set.
+      </p>`
+    }
   <//>`;
 }

@@ -4,8 +4,8 @@ import { ApiError } from "../lib/api.js";
 import { useConnection } from "../lib/connection.js";
 import { refreshAll } from "../lib/poll.js";
 import { html, useId, useLayoutEffect, useRef, useState } from "../lib/ui.js";
+import { Sentence } from "./sentence.js";
 import { Notice } from "./states.js";
-import { Text } from "./text.js";
 
 /** @typedef {import("../lib/ui.js").Children} Children */
 
@@ -28,7 +28,7 @@ function WriteError({ error }) {
     ${
       isUnknown
         ? "The request may or may not have been applied. Sending it again is safe: it takes effect at most once."
-        : html`The request was rejected: <${Text} value=${error.message} />`
+        : html`The request was rejected: <${Sentence} value=${error.message} />`
     }
   <//>`;
 }

@@ -4,7 +4,7 @@ import { useConnection } from "../lib/connection.js";
 import { formatTime } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 import { Icon } from "./icon.js";
-import { Text } from "./text.js";
+import { Sentence } from "./sentence.js";
 
 /** @typedef {import("../lib/ui.js").Children} Children */
 
@@ -40,7 +40,7 @@ export function ErrorState({ error, retry }) {
     <//>`;
   }
   return html`<${EmptyState} icon="warning" title="Could not load this data">
-    <p><${Text} value=${error.message} /></p>
+    <p><${Sentence} value=${error.message} /></p>
     ${retry && error.isTransient && html`<button type="button" class="button" onClick=${retry}>Try again</button>`}
   <//>`;
 }

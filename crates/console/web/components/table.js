@@ -1,6 +1,6 @@
 // Tables and their pages.
 
-import { html, useState } from "../lib/ui.js";
+import { html, useLayoutEffect, useState } from "../lib/ui.js";
 
 /**
  * A table whose rows become labelled blocks on a phone. With `compact`, the cells of a block share lines.
@@ -45,8 +45,15 @@ export function usePager(key = "") {
   };
 }
 
-/** @param {{pager: ReturnType<typeof usePager>, next?: string | null, label?: string}} props */
-export function Pager({ pager, next, label = "Pages" }) {
+/**
+ * With `isEmpty`, a last page gives way to the one before it, so that it is not mistaken for an empty list.
+ * @param {{pager: ReturnType<typeof usePager>, next?: string | null, isEmpty?: boolean, label?: string}} props
+ */
+export function Pager({ pager, next, isEmpty = false, label = "Pages" }) {
+  useLayoutEffect(() => {
+    if (isEmpty && !next && pager.page > 1) pager.previous();
+  });
+
   if (pager.page === 1 && !next) return null;
   return html`<nav class="pager" aria-label=${label}>
     <span class="muted">Page ${pager.page}</span>

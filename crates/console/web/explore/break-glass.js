@@ -2,8 +2,10 @@
 
 import { ActionButton, ConfirmDialog } from "../components/dialog.js";
 import { RunLink } from "../components/links.js";
+import { Sentence } from "../components/sentence.js";
 import { Notice } from "../components/states.js";
 import { Text } from "../components/text.js";
+import { CancelsJob, loadJobOfLease } from "../jobs/consequences.js";
 import { write } from "../lib/api.js";
 import { formatDuration, plural } from "../lib/format.js";
 import { usePoll } from "../lib/poll.js";
@@ -15,6 +17,26 @@ import { loadOccupancy } from "./queries.js";
 
 const TTLS_MS = [60_000, 600_000, 1_800_000];
 const DEFAULT_TTL_MS = 600_000;
+const MAX_JOB_LOOKUPS = 20;
+
+/**
+ * Loads the jobs that would end with the first of these leases.
+ * @param {import("./types.js").Holder[] | undefined} holders
+ */
+function useJobsOf(holders) {
+  const leases = [...new Map(holders?.map((holder) => [holder.lease, holder])).values()];
+  const checked = leases.slice(0, MAX_JOB_LOOKUPS);
+  const { data, error } = usePoll(
+    holders ? checked.map(({ lease }) => lease).join() : null,
+    () => Promise.all(checked.map(loadJobOfLease)),
+    { intervalMs: Infinity },
+  );
+  return {
+    jobs: data?.filter((job) => job !== null) ?? [],
+    isLoading: !data && !error,
+    isPartial: Boolean(error) || leases.length > checked.length,
+  };
+}
 
 /** @param {import("./queries.js").Occupancy} props */
 function AffectedLeases({ holders, isPartial }) {
@@ -37,6 +59,7 @@ function BreakGlassDialog({ scope }) {
   const id = useId();
   const [ttlMs, setTtlMs] = useState(DEFAULT_TTL_MS);
   const { data, error } = usePoll(scope, () => loadOccupancy(scope), { intervalMs: 3000 });
+  const affected = useJobsOf(data?.holders);
 
   /** @param {string} reason */
   async function acquire(reason) {
@@ -46,14 +69,18 @@ function BreakGlassDialog({ scope }) {
   }
 
   const blocked =
-    !data && (error ? html`<${Text} value=${error.message} />` : "Checking the current holders…");
+    (!data || affected.isLoading) &&
+    (error ? html`<${Sentence} value=${error.message} />` : "Checking the current holders…");
   return html`<${ConfirmDialog} title="Break glass?" confirmLabel="Break glass" blocked=${blocked}
     onConfirm=${acquire} onClose=${closeDialog}>
     <p>
-      You acquire <strong><${Text} mono value=${scope} /></strong> exclusively, ahead of all waiters. Every
-      overlapping lease ends, including any that is granted before you confirm.
+      You acquire <strong><${Text} mono value=${scope} /></strong> exclusively, ahead of all waiters and
+      lock delays. Every overlapping lease ends on all of its scopes, including any that is granted before you confirm.
+      Its running operations become unknown, and if it is a job's, that job is canceled.
     </p>
     ${data && html`<${AffectedLeases} ...${data} />`}
+    ${affected.jobs.map((job) => html`<${CancelsJob} key=${job.id} job=${job} />`)}
+    ${affected.isPartial && html`<p class="hint">Not all of these leases were checked for a job.</p>`}
     <div class="field">
       <label for=${id}>Hold for</label>
       <select id=${id} value=${ttlMs}

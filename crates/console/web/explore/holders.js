@@ -7,6 +7,7 @@ import { Text } from "../components/text.js";
 import { Countdown } from "../components/time.js";
 import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
+import { LockDelays } from "../waits/lock-delay.js";
 import { RevokeLeaseButton } from "./actions.js";
 
 /** @import { Holder, Waiter } from "./types.js" */
@@ -45,5 +46,6 @@ export function HolderList({ scope, holders, waiters, receivedAt }) {
       </li>`,
     ),
   ];
-  return html`<${ShortList} class="holders" noun="entries" limit=${SHOWN_AT_FIRST} items=${items} />`;
+  return html`${holders.length === 0 && waiters.length > 0 && html`<${LockDelays} lease=${waiters[0].lease} />`}
+    <${ShortList} class="holders" noun="entries" limit=${SHOWN_AT_FIRST} items=${items} />`;
 }

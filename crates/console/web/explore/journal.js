@@ -77,6 +77,13 @@ export function useJournal(path, params, intervalMs = 5000) {
 }
 
 /**
+ * Returns the filter for the records before `seq`, newest first. The API has no `before`, but the console ships with
+ * the node, so it can rely on the format of a cursor.
+ * @param {number} seq
+ */
+export const before = (seq) => ({ order: "desc", cursor: btoa(String(seq)).replaceAll("=", "") });
+
+/**
  * Returns the path and filter of a run's records. Only the audit search still works after the run is evicted.
  * @param {string} run
  * @returns {[string, import("../lib/api.js").Params]}

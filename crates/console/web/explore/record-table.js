@@ -3,13 +3,14 @@
 import { Badge } from "../components/badge.js";
 import { Icon } from "../components/icon.js";
 import { ApprovalLink, LeaseLink, OperationLink, ResourceLink, RunLink } from "../components/links.js";
+import { Sentence } from "../components/sentence.js";
 import { EmptyState, Loaded } from "../components/states.js";
 import { JsonView, Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { formatTime, plural } from "../lib/format.js";
 import { html, useState } from "../lib/ui.js";
 import { LoadOlderButton } from "./journal.js";
-import { describe, facts, isRenewal, writeOutcome } from "./records.js";
+import { describe, facts, isRenewal, isWriteStep, writeOutcome } from "./records.js";
 import { MarkIcon } from "./timeline/shapes.js";
 import { Conflicts, WrittenResources } from "./written.js";
 
@@ -28,7 +29,7 @@ export function RecordSummary({ record }) {
       <span>${describe(record)}</span>
       ${record.error && html`<${Badge} tone="danger"><${Text} value=${record.error} /><//>`}
     </div>
-    ${details && html`<div class="small muted"><${Text} value=${details} /></div>`}
+    ${details && html`<div class="small muted"><${isWriteStep(record) ? Sentence : Text} value=${details} /></div>`}
     <${WrittenResources} record=${record} />
     <${Conflicts} record=${record} />`;
 }

@@ -1,5 +1,7 @@
 // Classification and description of audit records.
 
+import { formatDuration, humanize } from "../lib/format.js";
+
 /** @import { AuditRecord } from "./types.js" */
 
 /** @typedef {"accepted" | "replayed" | "rejected" | "unknown"} WriteOutcome */
@@ -28,8 +30,10 @@ const END_REASONS = {
 const REQUESTS = {
   "run.create": ["Run creation", "Run created"],
   "run.join": ["Run join", "Run joined"],
+  "run.extend": ["Extension of a run", "Run extended"],
   "assignment.create": ["Assignment of a job", "Job assigned"],
   "assignment.redo": ["Redo of a job", "Job assigned for a redo"],
+  "assignment.continue": ["Continuation of a job", "Job continued"],
   "assignment.take": ["Takeover", "Job taken over"],
   "assignment.begin_step": ["Step", "Step called"],
   "assignment.send": ["Write of a job", "Write announced"],
@@ -43,6 +47,7 @@ const REQUESTS = {
   "assignment.resolve": ["Resolution of a step", "Step resolved"],
   "assignment.load": ["Loading of a job", "Job loaded from the archive"],
   "job.stuck": ["Job", "Job needs a person"],
+  "job.unapplied": ["Job", "Job left tool calls unapplied"],
   "assignment.finish": ["End of a job", "Job finished"],
   "gateway.lock": ["Lock change", "Lock changed"],
   "gateway.session": ["MCP session change", "MCP session changed"],
@@ -51,6 +56,8 @@ const REQUESTS = {
   "run.revoke": ["Run revocation", "Run revoked"],
   "run.heartbeat": ["Heartbeat", "Leases renewed by heartbeat"],
   "lease.acquire": ["Lease request", "Lease granted"],
+  "lease.queued": ["Wait", "Joined the wait queue"],
+  "lease.granted": ["Grant", "Lease granted"],
   "lease.break_glass": ["Break-glass", "Lease granted by break-glass"],
   "lease.renew": ["Lease renewal", "Lease renewed"],
   "lease.renew_many": ["Batch renewal", "Leases renewed"],
@@ -71,6 +78,8 @@ const REQUESTS = {
   "approval.deny": ["Denial", "Denied"],
   "approval.allow": ["Allowance", "Allowance created"],
   "gateway.read": ["Gateway read", "Read through the gateway"],
+  "gateway.deliveries": ["Report of deliveries", "Gateway reported the responses that it delivered"],
+  "gateway.observations": ["Report of observations", "Gateway reported the versions that it observed"],
   "gateway.freeze": ["Freeze", "Gateway calls frozen"],
   "gateway.unfreeze": ["Unfreeze", "Gateway calls unfrozen"],
   freeze: ["Freeze", "Agents frozen"],
@@ -204,12 +213,12 @@ export function describe(record) {
     return RECEIPT_STAGES[stage] ?? `Target reported the write as ${stage}`;
   }
   if (isWriteStep(record)) return describeStep(record);
-  const [request, success] = REQUESTS[event] ?? [event, event];
+  const name = humanize(event.replace(".", " "));
+  const [request, success] = REQUESTS[event] ?? [name, name];
   if (stage === "rejected" || stage === "replayed") return `${request} ${stage}`;
-  if (state === "waiting") return "Joined the wait queue";
+  // The wait that a request causes has a record of its own.
+  if (state === "waiting" && event === "lease.acquire") return "Lease requested";
   switch (event) {
-    case "lease.granted":
-      return "Lease granted";
     case "lease.ended":
       return `Lease ended: ${endReason(state ?? "")}`;
     case "lease.left_queue":
@@ -229,13 +238,30 @@ export function describe(record) {
 }
 
 /**
+ * Returns a record's `reason`, in which some events store other facts.
+ * @param {string} event
+ * @param {string} reason
+ */
+function describeReason(event, reason) {
+  switch (event) {
+    case "run.extend":
+      return reason.replace(/(\d+) ms/, (_, ms) => formatDuration(Number(ms)));
+    case "job.stuck":
+    case "job.unapplied":
+      return reason.replace(/^\w+/, words);
+    case "assignment.take":
+      return `worker: ${reason}`;
+    default:
+      return `${event.startsWith("assignment.") && event !== "assignment.resolve" ? "name" : "reason"}: ${reason}`;
+  }
+}
+
+/**
  * Lists the facts that complete a record's description. They can contain untrusted text.
  * @param {AuditRecord} record
  */
 export function facts(record) {
   const { fence, action, precondition, resulting_etag, provider_reference, reason } = record;
-  // These records have the name of a job, step or write in `reason`.
-  const isName = record.event.startsWith("assignment.") && record.event !== "assignment.resolve";
   return [
     action,
     isWriteStep(record) && `${record.method} ${record.route}`,
@@ -243,7 +269,7 @@ export function facts(record) {
     precondition && `expected version ${version(precondition)}`,
     resulting_etag && `new version ${version(resulting_etag)}`,
     provider_reference && `reference ${provider_reference}`,
-    reason && `${record.event === "assignment.take" ? "worker" : isName ? "name" : "reason"}: ${reason}`,
+    reason && describeReason(record.event, reason),
   ].filter((fact) => typeof fact === "string");
 }
 

@@ -94,9 +94,9 @@ function RunObjects({ title, path, run, columns, empty }) {
       ${
         items.length > 0
           ? html`<${Table} compact label=${title} columns=${columns} rows=${items} />`
-          : html`<p class="card-body muted">${next || pager.cursor ? "None on this page." : empty}</p>`
+          : html`<p class="card-body muted">${next ? "None on this page." : empty}</p>`
       }
-      <${Pager} pager=${pager} next=${next} label="Pages of ${title.toLowerCase()}" />
+      <${Pager} pager=${pager} next=${next} isEmpty=${items.length === 0} label="Pages of ${title.toLowerCase()}" />
     </div>`}<//>
   <//>`;
 }

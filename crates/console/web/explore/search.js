@@ -27,6 +27,7 @@ export const MAX_RESULTS = 5;
 const limit = MAX_RESULTS + 1;
 /** A job has a run for each attempt and each of its IDs, all under its name. */
 const MAX_NAMED_RUNS = 100;
+const MAX_JOBS = 1000;
 const MAX_JOB_NAMES = 10;
 const MAX_UNKNOWN = 200;
 /** The API lists operations only oldest first, so finding the newest takes reading them all. */
@@ -82,8 +83,11 @@ class Lookups {
     try {
       const body = await get(path, params);
       if (whole && body.next_cursor) {
+        const [read, unread] = params?.order === "desc" ? ["newest", "older"] : ["oldest", "newer"];
         const count = formatCount(body.items.length);
-        this.omissions.push(`Only the oldest ${count} ${whole} were searched, so newer ones are missing.`);
+        this.omissions.push(
+          `Only the ${read} ${count} ${whole} were searched, so ${unread} ones may be missing.`,
+        );
       }
       return body.items ?? [body];
     } catch (error) {
@@ -109,13 +113,18 @@ async function searchJournal(lookups, candidates) {
     }),
   );
   const keyed = found.find(({ field }) => field === "key")?.records ?? [];
-  const ids = [...new Set(keyed.flatMap((record) => record.operation ?? []))].slice(0, limit);
-  const operations = await Promise.all(ids.map((id) => lookups.read("Operations", `/v1/operations/${id}`)));
+  const ids = [...new Set(keyed.flatMap((record) => record.operation ?? []))];
+  if (ids.length > limit)
+    lookups.omissions.push(`Only the newest ${limit} operations with this key are listed.`);
+
+  const operations = await Promise.all(
+    ids.slice(0, limit).map((id) => lookups.read("Operations", `/v1/operations/${id}`)),
+  );
   return { searches: found.filter(({ records }) => records.length > 0), operations: operations.flat() };
 }
 
 /**
- * Finds jobs and other runs by a part of their name. The API matches a part only among runs, which lead to their jobs.
+ * Finds jobs and other runs by a part of their name. The API matches a part only among runs.
  * @param {Lookups} lookups
  * @param {string | false} name
  * @returns {Promise<{jobs: Job[], runs: Run[]}>}
@@ -124,12 +133,31 @@ async function searchNames(lookups, name) {
   if (!name) return { jobs: [], runs: [] };
 
   /** @type {Run[]} */
-  const runs = await lookups.read("Runs", "/v1/runs", { name, order: "desc", limit: MAX_NAMED_RUNS });
-  const names = [...new Set([name, ...runs.map((run) => run.name)])].slice(0, MAX_JOB_NAMES);
+  const runs = await lookups.read(
+    "Runs",
+    "/v1/runs",
+    { name, order: "desc", limit: MAX_NAMED_RUNS },
+    "runs with this name",
+  );
+  // Every job has a run under its name, so most searches can do without the list of jobs.
   /** @type {Job[]} */
-  const jobs = (
-    await Promise.all(names.map((job) => lookups.read("Jobs", "/v1/assignments", { job })))
-  ).flat();
+  const newest = await lookups.read(
+    "Jobs",
+    runs.length > 0 && "/v1/assignments",
+    { order: "desc", limit: MAX_JOBS },
+    "jobs",
+  );
+  const listed = newest.filter(({ job }) => job.toLowerCase().includes(name.toLowerCase()));
+
+  // An older job is found only by its exact name.
+  const mayBeOlder = runs.length === 0 || newest.length === MAX_JOBS;
+  const names = [...new Set([name, ...runs.map((run) => run.name)])].filter(
+    (each) => mayBeOlder && !listed.some(({ job }) => job === each),
+  );
+  const older = await Promise.all(
+    names.slice(0, MAX_JOB_NAMES).map((job) => lookups.read("Jobs", "/v1/assignments", { job })),
+  );
+  const jobs = merge(listed, ...older);
 
   const isOfJob = (/** @type {Run} */ run) =>
     jobs.some((job) => job.job === run.name && job.created_by === run.created_by);

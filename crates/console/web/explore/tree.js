@@ -53,13 +53,14 @@ function Leaf({ entry: { path, held, waiting, holders, waiters }, name, received
   </li>`;
 }
 
-/** @param {{prefix: string, contains: string, hasMore: boolean}} props */
-function NoScopes({ prefix, contains, hasMore }) {
+/** @param {{prefix: string, contains: string, hasMore: boolean, isLater: boolean}} props */
+function NoScopes({ prefix, contains, hasMore, isLater }) {
   if (hasMore) {
     return html`<${EmptyState} icon="search" title="No match on this page">
       One request examines a limited number of scopes. Continue with Next, or search within a group.
     <//>`;
   }
+  if (isLater) return html`<${EmptyState} icon="search" title="No further match" />`;
   if (prefix || contains) {
     return html`<${EmptyState} icon="search" title="No matching scope is held or awaited">
       <a href=${urls.leases()}>Show all leases</a>, or look for ended ones in <a href=${urls.activity()}>Activity</a>.
@@ -85,7 +86,7 @@ function Level({ prefix, contains = "", isRoot = false, expansion }) {
   return html`<${Loaded} query=${query}>${(
     /** @type {Page<ScopeEntry>} */ { items, next_cursor: next },
   ) => html`<div>
-    ${items.length === 0 && isRoot && html`<${NoScopes} prefix=${prefix} contains=${contains} hasMore=${Boolean(next)} />`}
+    ${items.length === 0 && isRoot && html`<${NoScopes} prefix=${prefix} contains=${contains} hasMore=${Boolean(next)} isLater=${pager.page > 1} />`}
     <ul class="plain-list tree-level">
       ${items.map((entry) => {
         const props = { key: entry.path, entry, name: entry.path.slice(parentLength) };
@@ -94,7 +95,7 @@ function Level({ prefix, contains = "", isRoot = false, expansion }) {
           : html`<${Leaf} ...${props} receivedAt=${query.receivedAt} />`;
       })}
     </ul>
-    <${Pager} pager=${pager} next=${next} label="Pages of ${prefix || "scopes"}" />
+    <${Pager} pager=${pager} next=${next} isEmpty=${items.length === 0 && !contains} label="Pages of ${prefix || "scopes"}" />
   </div>`}<//>`;
 }
 

@@ -29,6 +29,8 @@
  * @property {string | null} approval
  * @property {string | null} reason
  * @property {string | null} [job]
+ * @property {{pool: string[]}} [lease_details]
+ * @property {boolean} [isElsewhere] Set by a timeline for the end of a wait that was not recorded under its resource.
  * @property {WrittenResource[]} [changes]
  * @property {number} [change_count] Set if `changes` is incomplete.
  * @property {string[]} [change_scopes]

@@ -2,6 +2,7 @@
 
 import { Badge } from "../components/badge.js";
 import { OperationLink, ResourceLink, RunLink } from "../components/links.js";
+import { Sentence } from "../components/sentence.js";
 import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { humanize } from "../lib/format.js";
@@ -15,6 +16,9 @@ import { Line } from "./parts.js";
  *   requested_at: string, request: string | null, detail: string | null, settles_at: string | null}} Write
  */
 
+/** The server's limits on the writes that block or wait, and on the others. */
+const [MAX_OPEN, MAX_CLOSED] = [100, 5];
+
 /** @type {Record<string, import("../components/badge.js").Tone>} */
 const TONES = { blocking: "warning", waiting: "info", rejected: "danger", settled: "info" };
 
@@ -27,7 +31,7 @@ export const useResource = (resource) => useApi(resource && `/v1/resources/${enc
 /** @param {{write: Write}} props */
 function Explanation({ write: { role, state, detail, settles_at: settlesAt } }) {
   if (role === "waiting") return "It has not been sent. It waits for a lease or for an earlier write.";
-  if (role === "rejected") return html`Cause: <${Text} value=${detail} />`;
+  if (role === "rejected") return html`Cause: <${Sentence} value=${detail} />`;
   if (role === "settled") return "Its outcome is unknown. It holds back only its own retry.";
   if (state === "running") return "It is being sent. Later writes wait for its response.";
   const doubt =
@@ -52,6 +56,13 @@ export const WriteSummary = ({ write }) => html`<div class="stack tight write-su
 </div>`;
 
 /** @param {{writes: Write[]}} props */
+function Limits({ writes }) {
+  const open = writes.filter(({ role }) => role === "blocking" || role === "waiting").length;
+  return html`${open >= MAX_OPEN && html`<p class="hint">Only the first ${MAX_OPEN} writes that block or wait are listed.</p>`}
+    ${writes.length - open >= MAX_CLOSED && html`<p class="hint">Only the latest ${MAX_CLOSED} rejected or settled writes are listed.</p>`}`;
+}
+
+/** @param {{writes: Write[]}} props */
 export const WriteList = ({ writes }) => html`<ul class="plain-list writes" aria-label="Gateway writes">
   ${writes.map(
     (write) => html`<li key=${write.operation}>
@@ -59,4 +70,5 @@ export const WriteList = ({ writes }) => html`<ul class="plain-list writes" aria
       <${WriteSummary} write=${write} />
     </li>`,
   )}
-</ul>`;
+</ul>
+<${Limits} writes=${writes} />`;

@@ -13,12 +13,14 @@ import { formatCount, humanize } from "../lib/format.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html, useState } from "../lib/ui.js";
+import { useExplanation } from "../waits/causes.js";
 import { latestSteps, ResolveButton } from "./resolve.js";
 import { unappliedCalls } from "./status.js";
 
 /** @import { HistoryEntry, Job } from "./types.js" */
 
 const PAGE_SIZE = 50;
+const FREEZE_INTERVAL_MS = 3000;
 const RESOLUTIONS = { done: "resolved as done", again: "resolved to run again" };
 
 /** @param {HistoryEntry} entry */
@@ -26,6 +28,24 @@ function outcomeOf(entry) {
   if (entry.undone_by) return "undone";
   // "Not done" would suggest that the step still has to run.
   return entry.is_finished && !entry.target && entry.outcome === "not_done" ? "no_write" : entry.outcome;
+}
+
+/**
+ * Returns a job's history, with the outcome `waiting` for the writes that a freeze holds back. A worker records a
+ * write as unknown before it sends it, and keeps that record while it waits for the end of the freeze.
+ * @param {Job} job
+ * @returns {HistoryEntry[]}
+ */
+function useEntries({ id, state, attempts, history }) {
+  const running = state === "taken" && attempts.at(-1)?.number;
+  const isOpen = (/** @type {HistoryEntry} */ entry) =>
+    entry.outcome === "unknown" && entry.attempt === running && !entry.is_finished;
+  const causes = useExplanation(history.some(isOpen) ? id : null, FREEZE_INTERVAL_MS).data?.causes ?? [];
+  if (!causes.some(({ kind }) => kind === "freeze")) return history;
+
+  const isLost = (/** @type {HistoryEntry} */ entry) =>
+    causes.some(({ kind, operation }) => kind === "unknown_outcome" && operation === entry.operation);
+  return history.map((entry) => (isOpen(entry) && !isLost(entry) ? { ...entry, outcome: "waiting" } : entry));
 }
 
 /**
@@ -45,6 +65,7 @@ function Outcome({ entry }) {
   const request = entry.outcome === "not_done" && (entry.approval_operation ?? entry.operation);
   const notes = [
     entry.undone_by ? `by entry ${entry.undone_by}` : entry.status && `status ${entry.status}`,
+    entry.outcome === "waiting" && "for the end of a freeze",
     entry.undoes && `undoes entry ${entry.undoes}`,
     entry.is_stale && "rejected as stale",
     entry.resolution && RESOLUTIONS[entry.resolution],
@@ -133,8 +154,9 @@ function OutcomeFilter({ entries, selected, onSelect }) {
   </div>`;
 }
 
-/** @param {{entries: HistoryEntry[], onResolve?: (entry: HistoryEntry) => void}} props Oldest first. */
-export function History({ entries, onResolve }) {
+/** @param {{job: Job, onResolve?: (entry: HistoryEntry) => void}} props */
+export function History({ job, onResolve }) {
+  const entries = useEntries(job);
   const [outcome, setOutcome] = useState("");
   const [text, setText] = useState("");
   const pager = usePager(`${outcome} ${text}`);
@@ -167,6 +189,6 @@ export function History({ entries, onResolve }) {
           rowKey=${(/** @type {HistoryEntry} */ entry) => entry.number} />`
         : html`<p class="card-body muted">No entry matches the filters.</p>`
     }
-    <${Pager} pager=${pager} next=${next} label="Pages of the history" />
+    <${Pager} pager=${pager} next=${next} isEmpty=${rows.length === 0} label="Pages of the history" />
   <//>`;
 }

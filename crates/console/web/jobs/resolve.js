@@ -10,7 +10,7 @@ import { html, useState } from "../lib/ui.js";
 
 const DECISIONS = [
   ["done", "Done", "Later attempts replay the step, whatever its arguments."],
-  ["again", "Run again", "The next attempt runs the step."],
+  ["again", "Run again", "The next attempt runs the step, and the later rerunnable steps without a write."],
 ];
 
 /**
@@ -89,6 +89,11 @@ export function ResolveStepDialog({ job, entry, onClose }) {
       </label>`,
       )}
     </fieldset>
+    ${
+      entry.operation &&
+      entry.outcome !== "done" &&
+      html`<p>This also ends the step's operation: an unsent one is canceled, and an unknown one is resolved for good.</p>`
+    }
     <${Notice} tone="warning">${caution(entry, outcome)}<//>
     <div class="field">
       <label for="evidence">Evidence</label>

@@ -85,7 +85,7 @@ export function StuckStepNotice({ job, onResolve }) {
   const entry = latestSteps(job.history).get(step);
   return html`<${Notice} tone="danger"><div class="stack tight">
     <p>The step <strong><${Text} value=${step} /></strong> ${PROBLEMS[cause] ?? "needs a person."}</p>
-    ${!onResolve && html`<p>An approver can resolve it.</p>`}
+    ${!onResolve && html`<p>An approver can resolve it${job.state === "taken" && " once no worker holds the job"}.</p>`}
     ${entry && onResolve && html`<p><${ActionButton} small onClick=${() => onResolve(entry)}>Resolve this step<//></p>`}
   </div><//>`;
 }

@@ -31,3 +31,14 @@ export function parseJson(text) {
       : value,
   );
 }
+
+/**
+ * Parses JSON for a request. `JSON.stringify` prints the result's numbers as they were typed.
+ * @param {string} text
+ */
+export function parseExactly(text) {
+  const { parse, rawJSON } = /** @type {any} */ (JSON);
+  /** @type {(name: string, value: unknown, context: {source: string}) => unknown} */
+  const keepNumber = (_, value, context) => (typeof value === "number" ? rawJSON(context.source) : value);
+  return parse(text, keepNumber);
+}

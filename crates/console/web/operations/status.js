@@ -1,7 +1,7 @@
 // The notice that explains the state of an operation.
 
+import { Sentence } from "../components/sentence.js";
 import { Notice } from "../components/states.js";
-import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
@@ -47,7 +47,7 @@ const Resent = ({ write }) => html`<${Notice} tone="warning">
 /** @type {(title: string, operation: any, advice?: string) => import("../lib/ui.js").Children} */
 const rejection = (title, { detail }, advice) => html`<${Notice} tone="danger">
   <p><strong>${title}.</strong> ${advice}</p>
-  ${detail && html`<p><${Text} value=${detail} /></p>`}
+  ${detail && html`<p><${Sentence} value=${detail} /></p>`}
 <//>`;
 
 /**

@@ -3,6 +3,7 @@
 import { Badge } from "../components/badge.js";
 import { PageHeader, Section } from "../components/layout.js";
 import { RunLink } from "../components/links.js";
+import { Sentence } from "../components/sentence.js";
 import { EmptyState, Loaded, NeedsRole, Notice } from "../components/states.js";
 import { Table } from "../components/table.js";
 import { Text } from "../components/text.js";
@@ -102,7 +103,7 @@ const REJECTION_COLUMNS = [
     label: "Reason",
     class: "rejection-reason",
     cell: ({ error, detail }) =>
-      html`<${Badge} tone="danger">${error}<//><div><${Text} value=${detail} /></div>`,
+      html`<${Badge} tone="danger">${error}<//><div><${Sentence} value=${detail} /></div>`,
   },
   { label: "Run", cell: ({ run }) => html`<${RunLink} id=${run} />` },
 ];

@@ -67,7 +67,7 @@ export function InboxPage() {
       shown.length === 0 &&
       html`<${EmptyState} icon="search" title="No request matches"><a href=${urls.inbox()}>Show all requests</a><//>`
     }
-    <${Pager} pager=${pager} next=${page.next_cursor} />
+    <${Pager} pager=${pager} next=${page.next_cursor} isEmpty=${entries.length === 0} />
   </section>`;
 
   /** @param {string} id */

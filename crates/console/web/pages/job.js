@@ -10,6 +10,7 @@ import { Time } from "../components/time.js";
 import { RunChanges } from "../explore/changes/index.js";
 import { DialogHost } from "../explore/dialog-host.js";
 import { AwaitedApprovals } from "../jobs/approvals.js";
+import { Cancellation } from "../jobs/cancellation.js";
 import { History, UnappliedCalls } from "../jobs/history.js";
 import { ResolveStepDialog } from "../jobs/resolve.js";
 import { hasReportedCalls, IdleNotice, JobBadges, StuckStepNotice } from "../jobs/status.js";
@@ -115,12 +116,14 @@ export function JobPage({ id }) {
   entries.current = data?.history.length ?? 0;
 
   const [resolving, setResolving] = useState(/** @type {HistoryEntry | null} */ (null));
-  const onResolve = canResolve() && data?.state !== "finished" ? setResolving : undefined;
+  // The cluster rejects a decision while a worker holds the job.
+  const onResolve = canResolve() && !["finished", "taken"].includes(data?.state) ? setResolving : undefined;
 
   return html`
     <${PageHeader} title=${data?.job ?? "Job"} parent=${{ href: urls.jobs(), label: "Jobs" }}
       badge=${data && !query.stale && html`<${JobBadges} job=${data} />`} />
     <${Loaded} query=${query}>${(/** @type {Job} */ job) => html`
+      ${job.state === "canceled" && !job.continued_by && html`<${Cancellation} id=${job.id} />`}
       <${StuckStepNotice} job=${job} onResolve=${onResolve} />
       <${IdleNotice} job=${job} />
       <${HistoryNotice} job=${job} />
@@ -129,7 +132,7 @@ export function JobPage({ id }) {
       <${hasReportedCalls(job) ? ReportedCalls : UnappliedCalls} job=${job} />
       <${Details} job=${job} />
       ${!job.continued_by && html`<${Attempts} attempts=${job.attempts} />`}
-      ${!job.continued_by && job.strict && html`<${History} entries=${job.history} onResolve=${onResolve} />`}
+      ${!job.continued_by && job.strict && html`<${History} job=${job} onResolve=${onResolve} />`}
       ${!job.continued_by && html`<${RunChanges} id=${id} runs=${runsOf(job)} isActive=${job.state === "taken"} />`}
       <${PastWaits} filter=${{ run: id }} state=${job.state} />
     `}<//>

@@ -76,6 +76,6 @@ export function JobsPage() {
           ? html`<${Table} label="Jobs" columns=${state === "stuck" ? STUCK_COLUMNS : COLUMNS} rows=${page.items} rowKey=${(/** @type {Job} */ job) => job.id} />`
           : html`<${NoJobs} state=${state} name=${name} />`
       }
-      <${Pager} pager=${pager} next=${page.next_cursor} label="Pages of jobs" />
+      <${Pager} pager=${pager} next=${page.next_cursor} isEmpty=${page.items.length === 0} label="Pages of jobs" />
     </div>`}<//>`;
 }

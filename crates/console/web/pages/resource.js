@@ -59,7 +59,8 @@ export function ResourcePage({ resource }) {
     ${isAuditor && isValid && !subtreeRoot(resource) && html`<${HoldersAt} resource=${resource} />`}
     ${
       isAuditor
-        ? isValid && html`<${Timeline} resource=${resource} holders=${holders} />`
+        ? isValid &&
+          html`<${Timeline} resource=${resource} holders=${holders} waiters=${query.data?.waiters} />`
         : html`<${Section} flush title="Timeline"><${NeedsRole} role="auditor" what="the timeline" /><//>`
     }
     <${DialogHost} />`;

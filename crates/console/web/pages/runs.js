@@ -73,6 +73,6 @@ export function RunsPage() {
           ? html`<${Table} label="Runs" columns=${columns(query.receivedAt)} rows=${items} rowKey=${(/** @type {Run} */ run) => run.id} />`
           : html`<${NoRuns} state=${state} name=${name} />`
       }
-      <${Pager} pager=${pager} next=${next} label="Pages of runs" />
+      <${Pager} pager=${pager} next=${next} isEmpty=${items.length === 0} label="Pages of runs" />
     </div>`}<//>`;
 }

@@ -1,5 +1,6 @@
 // Sign-in with a token, a one-time link or OIDC.
 
+import { Sentence } from "../components/sentence.js";
 import { Notice } from "../components/states.js";
 import { ApiError, request, withQuery } from "../lib/api.js";
 import { usePoll } from "../lib/poll.js";
@@ -97,12 +98,7 @@ export function SignInPage() {
     <p class="brand"><img src="/ui/assets/favicon.svg" alt="" width="32" height="32" />ringfence</p>
     <div class="card stack">
       <h1>Sign in</h1>
-      ${
-        failure &&
-        html`<${Notice} tone="danger" role="alert">
-        ${failure.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}
-      <//>`
-      }
+      ${failure && html`<${Notice} tone="danger" role="alert"><${Sentence} value=${failure} /><//>`}
       ${failure && current && html`<p>You are still signed in. <a href=${next}>Continue with that session.</a></p>`}
       ${ended && !failure && html`<${Notice} role="alert">Your session has ended. Sign in again to continue.<//>`}
       ${config.data?.oidc && html`<${SingleSignOn} key="oidc" next=${next} />`}

@@ -105,7 +105,7 @@ export function UnknownPage() {
       shown.length === 0 &&
       html`<${EmptyState} icon="search" title="No operation matches"><a href=${urls.unknown()}>Show all unknown outcomes</a><//>`
     }
-    <${Pager} pager=${pager} next=${page.next_cursor} />
+    <${Pager} pager=${pager} next=${page.next_cursor} isEmpty=${entries.length === 0} />
   </section>`;
 
   /** @param {string} id */

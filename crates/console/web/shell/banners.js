@@ -32,7 +32,7 @@ function OtherNodes({ nodes }) {
   if (others.length === 0) return null;
   return html`<p>Open this page on ${others.map(
     ({ id, origin }, at) => html`${at ? " or " : ""}<a href=${origin + pathname + search}>node ${id}</a>`,
-  )}.</p>`;
+  )}. Under another host name, you have to sign in again.</p>`;
 }
 
 function Degraded() {

@@ -40,6 +40,7 @@ export function useWriteOf({ run, purpose }, scope) {
 export function Blocker({ blocker, name, isRoot, receivedAt, children }) {
   const { lease, run, fence, state, held_scope: scope } = blocker;
   const write = useWriteOf(blocker, scope);
+  const left = html`<${Countdown} ms=${blocker.expires_in_ms} receivedAt=${receivedAt} />`;
 
   return html`<div class="blocker-head">
     <${Badge} tone=${isRoot ? "danger" : "neutral"}>${isRoot ? "Root blocker" : "Also waiting"}<//>
@@ -49,7 +50,7 @@ export function Blocker({ blocker, name, isRoot, receivedAt, children }) {
       <p class="small muted">
         <a href=${urls.lease(lease)}>${fence === null ? "lease" : `fence ${fence}`}</a> · ${blocker.held_mode} ·${" "}
         ${state === "waiting" ? "queued" : "granted"} <${Ago} value=${blocker.held_since} /> ·${" "}
-        <${Countdown} ms=${blocker.expires_in_ms} receivedAt=${receivedAt} /> left
+        ${state === "ended" ? html`the lock delay ends in ${left}` : html`${left} left`}
         ${blocker.purpose && !write && html` · <${Text} value=${blocker.purpose} />`}
       </p>
       ${children}

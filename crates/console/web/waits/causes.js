@@ -1,7 +1,7 @@
 // The causes of a wait other than leases, such as an approval or a missing worker.
 
 import { pendingSignal } from "../approvals/pending.js";
-import { Text } from "../components/text.js";
+import { Sentence } from "../components/sentence.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
@@ -10,12 +10,12 @@ import { html } from "../lib/ui.js";
 
 /**
  * Polls the server's explanation of a lease, a run or a job, which `ringfence why` also prints.
- * @param {string} id
+ * @param {string | null} id
  * @param {number} intervalMs
  * @returns {import("../lib/poll.js").Query<Explanation>}
  */
 export const useExplanation = (id, intervalMs) =>
-  useApi(`/v1/why/${encodeURIComponent(id)}`, {}, { intervalMs, signal: pendingSignal });
+  useApi(id && `/v1/why/${encodeURIComponent(id)}`, {}, { intervalMs, signal: pendingSignal });
 
 /** @param {Cause} cause */
 function linkOf({ kind, approval, operation }) {
@@ -27,7 +27,7 @@ function linkOf({ kind, approval, operation }) {
 
 /** @param {{causes: Cause[]}} props */
 export const Causes = ({ causes }) =>
-  causes.map((cause) => html`<p class="cause"><${Text} value=${cause.text} /> ${linkOf(cause)}</p>`);
+  causes.map((cause) => html`<p class="cause"><${Sentence} value=${cause.text} /> ${linkOf(cause)}</p>`);
 
 /**
  * For a list, which can have many of these, and therefore polls less often.

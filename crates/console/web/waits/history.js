@@ -2,10 +2,10 @@
 
 import { Section } from "../components/layout.js";
 import { LeaseLink, ResourceLink, RunLink } from "../components/links.js";
+import { Sentence } from "../components/sentence.js";
 import { ShortList } from "../components/short-list.js";
 import { Loaded } from "../components/states.js";
 import { Table } from "../components/table.js";
-import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { endReason } from "../explore/records.js";
 import { formatTime, formatZone } from "../lib/format.js";
@@ -25,7 +25,7 @@ const showBlocker = ({ run, run_name: name, scope }) =>
 
 /** @param {PastLease} lease */
 const showWait = (lease) => html`<li key=${lease.lease}>
-  <${Text} value=${lease.text} />
+  <${Sentence} value=${lease.text} />
   <div class="record-links small muted">
     <${Time} value=${lease.queued_at ?? lease.granted_at} /><${LeaseLink} id=${lease.lease} />${lease.blockers.map(showBlocker)}
   </div>
@@ -44,6 +44,7 @@ export function PastWaits({ filter, state }) {
 
   return html`<${Section} title="Earlier waits">
     <${ShortList} class="stack tight" noun="waits" items=${waits.toReversed().map(showWait)} />
+    ${data?.truncated && html`<p class="hint">Older waits may be missing.</p>`}
   <//>`;
 }
 
@@ -65,12 +66,16 @@ const HOLDER_COLUMNS = [
 ];
 
 /** @param {LeaseHistory} history */
-function showHolders({ leases, previous }) {
+function listHolders({ leases, previous }) {
   if (leases.length > 0) return html`<${Table} label="Holders" columns=${HOLDER_COLUMNS} rows=${leases} />`;
 
   return html`<p>The journal has no lease on this resource at that time.${previous && " The last holder before it was:"}</p>
     ${previous && html`<${Table} label="Previous holder" columns=${HOLDER_COLUMNS} rows=${[previous]} />`}`;
 }
+
+/** @param {LeaseHistory} history */
+const showHolders = (history) => html`${listHolders(history)}
+  ${history.truncated && html`<p class="hint">Holders may be missing, because the search did not reach all older records.</p>`}`;
 
 /**
  * Answers who held a resource at the time in the page's address.

@@ -108,7 +108,7 @@ export function WaitQueue() {
   return html`<${Section} flush title="Who blocks whom">
     <${Loaded} query=${query}>${(/** @type {Page<QueueEntry>} */ page) => html`<div>
       <${Roots} entries=${page.items} isPaged=${Boolean(page.next_cursor ?? pager.cursor)} receivedAt=${query.receivedAt} />
-      <${Pager} pager=${pager} next=${page.next_cursor} label="Pages of waiters" />
+      <${Pager} pager=${pager} next=${page.next_cursor} isEmpty=${page.items.length === 0} label="Pages of waiters" />
     </div>`}<//>
   <//>`;
 }

@@ -1,9 +1,12 @@
 """Leases, waiters and writes for the tests of the lease, timeline, run and activity pages."""
 
+import http.client
+import json
 import threading
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import Any
+from urllib.parse import urlsplit
 
 from approvals.rules.tenant import Run, Tenant
 from harness import wait_until
@@ -35,6 +38,23 @@ def enqueue(tenant: Tenant, run: Run, scope: str | None, cleanup: ExitStack, poo
     cleanup.callback(tenant.admin.send, "POST", f"/v1/runs/{run.id}/revoke", {"reason": "test ended"})
     path = f"/v1/leases?run={run.id}&state=waiting"
     return wait_until("the run waits", lambda: tenant.admin.call("GET", path)["items"])[0]
+
+
+def crowd(tenant: Tenant, scope: str, size: int, cleanup: ExitStack) -> None:
+    """Keep many runs waiting. Each stays in the queue for as long as its connection is open."""
+
+    def count_waiting() -> int:
+        return int(tenant.admin.call("GET", "/v1/summary")["waiting_leases"])
+
+    total = count_waiting() + size
+    body = {"write_set": [{"scope": scope, "mode": "exclusive"}], "ttl_ms": 300_000, "wait_ms": 300_000}
+    for _ in range(size):
+        api = Run(tenant, name="crowd").api
+        connection = cleanup.enter_context(closing(http.client.HTTPConnection(urlsplit(api.urls[0]).netloc)))
+        connection.request(
+            "POST", "/v1/leases", json.dumps(body), api.headers | {"Content-Type": "application/json"}
+        )
+    wait_until("all wait", lambda: count_waiting() == total)
 
 
 def read_lease(tenant: Tenant, lease: Any) -> Any:

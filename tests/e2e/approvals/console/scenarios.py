@@ -43,6 +43,10 @@ def button(scope: Page | Locator, name: str) -> Locator:
     return scope.get_by_role("button", name=name, exact=True)
 
 
+def region(scope: Page | Locator, name: str) -> Locator:
+    return scope.get_by_role("region", name=name, exact=True)
+
+
 def part(scope: Page | Locator, label: str) -> Locator:
     return scope.get_by_role("group", name=label, exact=True)
 

@@ -30,6 +30,11 @@ def navigate(page: Page, path: str) -> None:
     page.evaluate(NAVIGATE, path)
 
 
+def refresh(page: Page) -> None:
+    """Reload the page's data without waiting for its next poll."""
+    page.evaluate("import('/ui/assets/lib/poll.js').then((poll) => poll.refreshAll())")
+
+
 class SharedTab:
     """A page that shows the sign-in form between tests."""
 

@@ -36,6 +36,25 @@ def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     expect(on_follower.get_by_text("Out of date")).to_have_count(0)
 
 
+def test_a_failover_to_another_host_name_asks_for_a_sign_in_and_keeps_the_page(make_cluster, open_console):
+    cluster = make_cluster()
+    tenant, lost, other = Tenant(cluster), *cluster.followers()
+    _, operation = pending(tenant)
+    # The other nodes are advertised under an address, to which the browser does not send this name's cookie.
+    origin = lost.url.replace("127.0.0.1", "localhost")
+    page = open_console(approval_page(operation), "approver", tenant=tenant, origin=origin)
+    expect(button(page, "Approve")).to_be_enabled()
+
+    lost.kill()
+    expect(page.get_by_role("alert")).to_contain_text("you have to sign in again")
+    page.get_by_role("alert").get_by_role("link", name=f"node {other.id}").click()
+    page.get_by_label("Token").fill(tenant.approver.token)
+    button(page, "Sign in").click()
+    expect(page).to_have_url(other.url + approval_page(operation))
+    approve(page)
+    expect(page.get_by_text("Approved by")).to_be_visible()
+
+
 @pytest.mark.matrix
 def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_console):
     cluster = make_cluster()

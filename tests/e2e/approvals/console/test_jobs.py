@@ -9,7 +9,7 @@ from jobs.workers.plain_worker import TARGET, Worker, assign, change_arguments, 
 from .browser import check_appearance
 from .history import HOSTILE, HOSTILE_SHOWN, ORDER
 from .scenarios import definition
-from .tab import navigate
+from .tab import navigate, refresh
 
 
 def rows(page, table):
@@ -229,15 +229,19 @@ def test_an_unknown_tool_call_is_resolved_as_done(tenant, open_console):
 def test_a_step_runs_again_only_as_the_person_has_seen_it(tenant, open_console):
     job = assign(tenant, "ship")
     worker = Worker(tenant, job)
-    entry = worker.send("pay")
+    worker.send("pay")
+    worker.fail()
 
     page = open_console(f"/ui/jobs/{job}", "approver")
     dialog, confirm = page.get_by_role("dialog"), page.get_by_role("button", name="Resolve step")
     page.get_by_role("button", name="Resolve entry 1").click()
+    worker = Worker(tenant, job)
+    entry = worker.send("pay")
+    refresh(page)
     expect(dialog.get_by_role("alert")).to_contain_text("A worker holds the job")
     worker.confirm(entry)
     worker.fail()
-    page.evaluate("import('/ui/assets/lib/poll.js').then((poll) => poll.refreshAll())")
+    refresh(page)
     expect(dialog.get_by_role("alert")).to_contain_text("The step has changed")
     expect(confirm).to_be_disabled()
     dialog.get_by_role("button", name="Cancel").click()
@@ -253,3 +257,21 @@ def test_a_step_runs_again_only_as_the_person_has_seen_it(tenant, open_console):
     confirm.click()
     expect(rows(page, "History")).to_contain_text(["resolved to run again"])
     assert Worker(tenant, job).begin("pay")["result"] is None
+
+
+def test_a_write_that_a_freeze_holds_back_is_waiting_until_its_worker_ends(tenant, open_console):
+    job = assign(tenant, "ship")
+    worker = Worker(tenant, job)
+    worker.send("pay")
+    tenant.admin.call("POST", "/v1/freeze", {"frozen": True, "reason": "incident"})
+
+    page = open_console(f"/ui/jobs/{job}", "approver")
+    outcome = rows(page, "History").locator('[data-label="Outcome"]')
+    resolve = page.get_by_role("button", name="Resolve")
+    expect(outcome).to_have_text("Waiting for the end of a freeze")
+    expect(resolve).to_have_count(0)
+
+    worker.fail()
+    refresh(page)
+    expect(outcome).to_have_text("Unknown")
+    expect(resolve).to_be_visible()

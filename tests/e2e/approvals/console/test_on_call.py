@@ -1,22 +1,17 @@
 """The questions of a person on call, each of which one page answers as the server does."""
 
-import http.client
-import json
 import re
-from contextlib import closing
 from datetime import datetime
-from urllib.parse import urlsplit
 
 import pytest
 from playwright.sync_api import expect
 
 from approvals.rules.tenant import GATED, RELEASE, Run
-from harness import wait_until
 from jobs.workers.plain_worker import Worker, assign
 
 from .browser import check_appearance
-from .history import HOSTILE, HOSTILE_SHOWN, audited, enqueue, holder, receipt, release
-from .scenarios import approval_page, button, definition, part, pending
+from .history import HOSTILE, HOSTILE_SHOWN, audited, crowd, enqueue, holder, receipt, release
+from .scenarios import approval_page, button, definition, part, pending, region
 from .tab import navigate
 
 INVOICE, CUSTOMER = "billing/invoice/7", "billing/customer/3"
@@ -26,10 +21,6 @@ INVOICE, CUSTOMER = "billing/invoice/7", "billing/customer/3"
 def check(request):
     """Check a page's appearance, which costs more than the rest of a test."""
     return check_appearance if request.param == "appearance" else lambda page, name: None
-
-
-def region(page, name):
-    return page.get_by_role("region", name=name, exact=True)
 
 
 def entries(*scopes):
@@ -77,15 +68,8 @@ def test_a_members_queue_has_the_waiters_of_its_pool_and_can_be_shown_in_full(te
     navigate(page, f"/ui/search?q={members[0]}")
     expect(region(page, "Resources")).to_contain_text("1 held, 4 waiting")
 
-    # More waiters than a page of the queue has. Each stays in it for as long as its connection is open.
-    body = {"write_set": entries(members[0]), "ttl_ms": 300_000, "wait_ms": 300_000}
-    for _ in range(100):
-        api = Run(tenant, name="crowd").api
-        connection = cleanup.enter_context(closing(http.client.HTTPConnection(urlsplit(api.urls[0]).netloc)))
-        connection.request(
-            "POST", "/v1/leases", json.dumps(body), api.headers | {"Content-Type": "application/json"}
-        )
-    wait_until("all wait", lambda: tenant.admin.call("GET", "/v1/summary")["waiting_leases"] == 104)
+    # More waiters than a page of the queue has.
+    crowd(tenant, members[0], 100, cleanup)
 
     navigate(page, "/ui/leases?open=staging/")
     expect(page.get_by_role("link", name="Show all: 1 held, 104 waiting")).to_be_visible()
@@ -208,3 +192,15 @@ def test_a_cancel_and_a_revocation_are_shown_as_such(tenant, open_console):
     expect(region(page, "Runs").locator(".badge")).to_have_text("Active")
     tenant.cluster.cli("run", "revoke", run.id, "--reason=hung", token=tenant.admin.token)
     expect(region(page, "Runs").locator(".badge")).to_have_text("Revoked")
+
+
+def test_a_waiter_shows_the_lock_delay_that_it_waits_for(tenant, open_console, cleanup):
+    lost = holder(tenant, "crashed", INVOICE, lock_delay_ms=60_000).lease
+    tenant.admin.call("POST", f"/v1/leases/{lost['id']}/revoke", {"fence": lost["fence"], "reason": "hung"})
+    waiting = enqueue(tenant, Run(tenant), INVOICE, cleanup)
+
+    page = open_console(f"/ui/resources/{INVOICE}", "approver")
+    delay = re.compile(r"crashed.*lock delay ends\s+in \d+ s", re.DOTALL)
+    expect(region(page, "Holders and waiters")).to_contain_text(delay)
+    navigate(page, f"/ui/leases/{waiting['id']}")
+    expect(region(page, "Why it waits")).to_contain_text(delay)

@@ -14,6 +14,7 @@ from .history import (
     POLICY,
     charge_receipt,
     collide,
+    enqueue,
     holder,
     read_lease,
     receipt,
@@ -140,3 +141,28 @@ def test_timeline_loads_older_records_and_follows_new_ones(tenant, open_console)
     with page.expect_request(re.compile(r"/v1/audit\?.*after=\d+")):
         release(run)
     expect(page.locator(".bar-end")).to_have_text(["released", "released"])
+
+
+def test_a_members_timeline_has_each_wait_for_its_pool(tenant, open_console, cleanup):
+    members = ["gpu/a", "gpu/b"]
+    first, second = (holder(tenant, name, member) for name, member in zip("AB", members, strict=True))
+    for name in ("elsewhere", "here"):
+        enqueue(tenant, Run(tenant, name=name), None, cleanup, members)
+    body = {"write_set": [], "pool": [{"scope": each, "mode": "exclusive"} for each in members], "wait_ms": 1}
+    assert Run(tenant, name="late").api.send("POST", "/v1/leases", body).is_client_error
+    release(second)
+    release(first)
+
+    page = open_console("/ui/resources/gpu/a", "auditor")
+    stories = [
+        "“A” at .*ended: released",
+        "“elsewhere” at .*Waited for a pool, and got gpu/b",
+        "“here” at .*after waiting",
+        "“late” at .*left the queue: timed out",
+    ]
+    expect(page.locator(".bar > title")).to_have_text([re.compile(story) for story in stories])
+    starts = [
+        bar.bounding_box()["x"]
+        for bar in page.locator(".bar-held >> nth=0").all() + page.locator(".bar-wait").all()
+    ]
+    assert len(starts) == len(stories) and all(left < right for left, right in pairwise(starts))

@@ -3,6 +3,7 @@
 import { get } from "../../lib/api.js";
 import { usePoll } from "../../lib/poll.js";
 import { useMemo, useRef } from "../../lib/ui.js";
+import { before } from "../journal.js";
 import { isWriteStep } from "../records.js";
 import { isRead, isStale } from "./conflicts.js";
 
@@ -24,10 +25,8 @@ const MAX_RUN_RECORDS = 200;
 
 /** @param {AuditRecord} step */
 async function loadReads({ run, resource, seq }) {
-  // The API has no `before`. The console ships with the node, so it can rely on the format of a cursor.
-  const cursor = btoa(String(seq)).replaceAll("=", "");
   /** @type {{items: AuditRecord[]}} */
-  const { items } = await get("/v1/audit", { run, cursor, order: "desc", limit: MAX_RUN_RECORDS });
+  const { items } = await get("/v1/audit", { run, ...before(seq), limit: MAX_RUN_RECORDS });
   return items.filter((record) => isRead(record) && `${resource}/`.startsWith(`${record.resource}/`));
 }
 

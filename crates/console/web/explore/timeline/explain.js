@@ -2,6 +2,7 @@
 
 import { RECEIPT, describe, endReason, facts, version, wasNotSent } from "../records.js";
 import { describeParts, describeWritten } from "../written.js";
+import { OTHER_MEMBER } from "./history.js";
 
 /** @import { AuditRecord } from "../types.js" */
 /** @import { History, Mark, Span } from "./history.js" */
@@ -178,6 +179,8 @@ export function explainMark({ kind, record, records, replaced, change }, history
 export function explainSpan({ fence, waited, step, granted, ended, reason }) {
   const end = endReason(reason ?? "");
   const origin = step ? `Automatic lease for ${step.method} ${step.route}. ` : "";
+  if (reason === OTHER_MEMBER)
+    return `Waited for a pool, and got ${(ended?.resources?.length ? ended.resources : [ended?.resource]).join(", ")}.`;
   if (fence === null)
     return origin + (ended ? `Waited and left the queue: ${end}.` : "Waiting in the queue.");
   const how = granted?.event === "lease.break_glass" ? " by break-glass" : waited ? " after waiting" : "";

@@ -7,6 +7,9 @@ import { placeReceipts } from "./late-receipts.js";
 /** @import { AuditRecord, Holder } from "../types.js" */
 /** @import { Evidence, UnseenChange } from "./evidence.js" */
 
+/** The end of a wait for a pool whose lease does not include this member. */
+export const OTHER_MEMBER = "other_member";
+
 /**
  * The wait and the hold of one lease. A missing start precedes the loaded records.
  * @typedef {object} Span
@@ -55,6 +58,9 @@ function findSpans(records) {
     if (to === "waiting") {
       span.waited = true;
       if (!isReplay) span.queued ??= record;
+    } else if (to === "held" && record.isElsewhere) {
+      spans.set(lease, { ...span, ended: record, reason: OTHER_MEMBER });
+      continue;
     } else if (to === "held") {
       // The grant of an automatic lease or of a job's lease has this state even without a wait.
       span.waited ||= from === "waiting" && !span.step && !record.job;

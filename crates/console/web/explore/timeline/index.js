@@ -17,9 +17,10 @@ import { useEvidence } from "./evidence.js";
 import { explainMark, explainSpan } from "./explain.js";
 import { reconstruct } from "./history.js";
 import { LaneName, Picture } from "./picture.js";
+import { usePoolWaits } from "./pool-waits.js";
 import { MarkIcon, SHAPES } from "./shapes.js";
 
-/** @import { AuditRecord, Holder } from "../types.js" */
+/** @import { AuditRecord, Holder, Waiter } from "../types.js" */
 /** @import { History, Mark, Span } from "./history.js" */
 
 /**
@@ -138,8 +139,12 @@ const COLUMNS = [
   { label: "Objects", cell: (item) => html`<${ItemLinks} item=${item} />` },
 ];
 
-/** @param {{resource: string, excerpt: import("../journal.js").Excerpt, holders: Holder[], asTable: boolean}} props */
-function Content({ resource, excerpt: { records, olderCursor }, holders, asTable }) {
+/**
+ * @param {{resource: string, excerpt: import("../journal.js").Excerpt, holders: Holder[], waiters: Waiter[],
+ *   asTable: boolean}} props
+ */
+function Content({ resource, excerpt: { records: own, olderCursor }, holders, waiters, asTable }) {
+  const { records, hasFailed: lacksEnds } = usePoolWaits(own, waiters);
   const findName = useRunNames();
   const earlier = olderCursor ? holders : [];
   const { evidence, hasFailed } = useEvidence(records);
@@ -168,13 +173,14 @@ function Content({ resource, excerpt: { records, olderCursor }, holders, asTable
       Receipts arrive late, so a write's time is that of its receipt and its position is approximate.
       Unreported writes are missing.
       ${hasFailed && html`${" "}<strong>Overwrites and reads could not be loaded, so some may not be marked.</strong>`}
+      ${lacksEnds && html`${" "}<strong>The end of a wait for a pool could not be loaded.</strong>`}
       ${subtreeRoot(resource) && ` ${OWN_TIMELINES}`}
     </p>
   </div>`;
 }
 
-/** @param {{resource: string, holders: Holder[]}} props */
-export function Timeline({ resource, holders }) {
+/** @param {{resource: string, holders: Holder[], waiters: Waiter[]}} props */
+export function Timeline({ resource, holders, waiters }) {
   const journal = useJournal("/v1/audit", { resource, limit: PAGE_SIZE });
   const [asTable, setAsTable] = useState(false);
   const actions = html`<div class="actions">
@@ -186,7 +192,7 @@ export function Timeline({ resource, holders }) {
   </div>`;
   return html`<${Section} flush title="Timeline" actions=${actions}>
     <${Loaded} query=${journal} role="auditor" what="the timeline">
-      ${() => html`<${Content} resource=${resource} excerpt=${journal.data} holders=${holders} asTable=${asTable} />`}
+      ${() => html`<${Content} resource=${resource} excerpt=${journal.data} holders=${holders} waiters=${waiters} asTable=${asTable} />`}
     <//>
   <//>`;
 }

@@ -4,6 +4,7 @@ import { RunLink } from "../../components/links.js";
 import { formatDuration, formatTime } from "../../lib/format.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/ui.js";
 import { OUTSIDE } from "./conflicts.js";
+import { OTHER_MEMBER } from "./history.js";
 import { LANE_HEIGHT, barLabel, endCaption, layOut, markCaption, widthOf } from "./layout.js";
 import { Shape } from "./shapes.js";
 
@@ -63,7 +64,7 @@ function Bar({ span, layout: { xOf, width } }) {
   const end = ended ? xOf(ended) : width + 8;
   const grant = granted ? xOf(granted) : fence === null ? end : start;
   const top = -BAR_HEIGHT / 2;
-  const isClean = reason === "released" || reason === "canceled";
+  const isClean = reason === "released" || reason === "canceled" || reason === OTHER_MEMBER;
   return html`
     ${
       grant > start &&
