@@ -9,6 +9,7 @@ ALTER TABLE ringfence.fence_holders ADD COLUMN scopes_hash bigint;
 ALTER TABLE ringfence.history ADD COLUMN repeated_commits text[] NOT NULL DEFAULT '{}';
 ALTER TABLE ringfence.protected_tables ADD COLUMN stamp bigint, ADD COLUMN stamped_columns smallint;
 CREATE INDEX protected_tables_collection ON ringfence.protected_tables ((coalesce(substring(family FROM '^[^{]*/'), '') || '**'));
+ALTER TABLE ringfence.row_notes ADD COLUMN hidden_rows integer NOT NULL DEFAULT 0;
 
 -- Finds the headers to evict from records without a response. An operator may have built this index concurrently too.
 CREATE INDEX IF NOT EXISTS operations_kept ON ringfence.operations (ended_unix_ms) WHERE status IS NULL AND headers IS NOT NULL;
@@ -46,11 +47,20 @@ DROP FUNCTION ringfence.insert_record;
 DROP FUNCTION ringfence.track_passed;
 DROP FUNCTION ringfence.parse_positions;
 DROP FUNCTION ringfence.conflict_rejection;
+DROP FUNCTION ringfence.note_row;
+DROP FUNCTION ringfence.change_between;
+DROP FUNCTION ringfence.recording_source;
 DROP FUNCTION ringfence.last_start;
+DROP FUNCTION ringfence.protect;
+DROP FUNCTION ringfence.recorder_source;
+DROP FUNCTION ringfence.create_recorder;
+DROP FUNCTION ringfence.protect_schema;
+DROP FUNCTION ringfence.is_protected_as;
 DROP FUNCTION ringfence.continue_write;
 DROP FUNCTION ringfence.table_counters;
 DROP FUNCTION ringfence.is_truncated;
 DROP FUNCTION ringfence.check_shared;
+DROP FUNCTION ringfence.installed_recorders;
 
 CREATE FUNCTION ringfence.typed_attempt(document jsonb) RETURNS ringfence.attempt LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -941,7 +951,8 @@ BEGIN
                 ELSE false END,
             bool_or(sets_independent))::ringfence.written_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
-        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation <> 'RULES' GROUP BY resource, family);
+        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation NOT IN ('RULES', 'HIDDEN', 'UNHIDDEN')
+        GROUP BY resource, family);
     IF has_added THEN
         PERFORM ringfence.set_state('write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text)
         FROM unnest(written) WHERE is_new HAVING count(*) > 0;
@@ -1901,9 +1912,9 @@ BEGIN
 END $$;
 REVOKE EXECUTE ON FUNCTION ringfence.keep_commit_forbidden() FROM PUBLIC;
 
-CREATE OR REPLACE FUNCTION ringfence.note_row(
+CREATE FUNCTION ringfence.note_row(
     table_number integer, operation text, relation oid, old_place tid, new_place tid, old_resource text, new_resource text,
-    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[], row_key bytea DEFAULT NULL
+    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[], row_key bytea DEFAULT NULL, hidden_rows integer DEFAULT 0
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     is_changed boolean := operation <> 'UNCHANGED';
@@ -1953,7 +1964,51 @@ BEGIN
     shown := CASE WHEN changed_columns IS NOT NULL THEN shown END;
     row_key := CASE WHEN operation <> 'INSERT' THEN row_key END;
     INSERT INTO ringfence.row_notes VALUES (txid_current(), ordinal, table_number, place_before, place_after, old_resource, new_resource,
-        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests);
+        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, hidden_rows);
+END $$;
+
+CREATE FUNCTION ringfence.change_between(old_place text, new_place text, hidden_rows integer) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN starts_with(old_place, '+') THEN CASE WHEN new_place IS NOT NULL THEN 'inserted' END
+        WHEN new_place IS NULL OR hidden_rows > 0 THEN 'deleted' ELSE 'updated' END
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.row_changes(earlier_rows bigint) RETURNS ringfence.row_change[]
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+BEGIN
+    IF NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id AND new_place IS NOT NULL)
+        OR NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id
+            INTERSECT SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id)
+    THEN
+        RETURN ARRAY(SELECT (ordinal, table_number, ringfence.change_between(old_place, new_place, hidden_rows), old_resource, new_resource,
+                sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
+            FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows AND is_changed);
+    END IF;
+
+    RETURN ARRAY(
+        WITH RECURSIVE first_places (place) AS (
+            SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows
+            EXCEPT SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows),
+        followed AS (
+            SELECT 1 AS step, note.* FROM first_places,
+                LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = place LIMIT 1) AS note
+            UNION ALL
+            SELECT step + 1, own_id, known.ordinal, known.table_number, known.old_place, note.new_place, known.old_resource,
+                CASE WHEN note.new_place IS NULL THEN known.new_resource ELSE note.new_resource END,
+                known.is_changed OR note.is_changed, known.sets_independent OR note.sets_independent, known.shown,
+                ARRAY(SELECT DISTINCT unnest(known.changed_columns || note.changed_columns)),
+                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key, known.new_digests || note.new_digests,
+                known.hidden_rows + note.hidden_rows
+            FROM followed AS known,
+                LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = known.new_place LIMIT 1) AS note)
+        SELECT (ordinal, table_number, change, old_resource, CASE WHEN new_place IS NOT NULL OR change IS NULL THEN new_resource END, sets_independent,
+            shown, changed_columns, old_values, new_values, row_key, CASE WHEN new_place IS NULL THEN '{}' ELSE new_digests END, NULL)::ringfence.row_change
+        FROM (
+            SELECT DISTINCT ON (old_place) *, ringfence.change_between(old_place, new_place, hidden_rows) AS change
+            FROM followed ORDER BY old_place, step DESC) AS net
+        WHERE is_changed);
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.resource_changes(state jsonb, checks integer) RETURNS ringfence.resource_change[]
@@ -1971,22 +2026,25 @@ BEGIN
             FROM ringfence.protected_tables WHERE number > 0),
         by_table AS (
             SELECT resource, table_number AS number, sum(added_rows) AS added_rows, bool_or(added_rows > 0) AS has_added,
-                bool_and(operation = 'RULES') AS is_ignored
+                bool_and(operation = 'RULES') AS is_ignored,
+                count(*) FILTER (WHERE operation = 'HIDDEN') - count(*) FILTER (WHERE operation = 'UNHIDDEN') AS hidden_rows
             FROM ringfence.unchecked_changes
             WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
-                AND (needs_grant OR operation = 'RULES' OR (resource = subject AND operation <> 'UNCHANGED'))
+                AND (needs_grant OR operation IN ('RULES', 'HIDDEN', 'UNHIDDEN') OR (resource = subject AND operation <> 'UNCHANGED'))
             GROUP BY resource, table_number),
         noted AS (
             SELECT resource, min(family) AS family, coalesce(min(number) FILTER (WHERE decides), min(parent_number)) AS table_number,
                 coalesce(sum(added_rows) FILTER (WHERE decides), 0) AS added, bool_or(decides AND has_added) AS has_added,
                 bool_and(parents = 1) OR ringfence.is_parentless(resource) AS has_one_row, bool_and(is_ignored) AS is_ignored,
-                array_remove(ARRAY[CASE WHEN bool_or(added_rows > 0) THEN 'create' END, CASE WHEN bool_or(added_rows < 0) THEN 'delete' END], NULL)
-                    AS part_actions
+                bool_or(hidden_rows > 0 AND (is_parent OR ringfence.is_parentless(resource))) AS is_hidden,
+                array_remove(ARRAY[CASE WHEN bool_or(added_rows > hidden_rows) THEN 'create' END,
+                    CASE WHEN bool_or(added_rows < greatest(hidden_rows, 0)) THEN 'delete' END], NULL) AS part_actions
             FROM by_table JOIN tables USING (number), LATERAL (SELECT is_parent OR parents = 0 OR ringfence.is_parentless(resource)) AS role (decides)
             GROUP BY resource),
         judged AS MATERIALIZED (
             SELECT *, CASE
                 WHEN added > 0 THEN CASE WHEN has_one_row THEN 'create' WHEN (ringfence.find_rows(resource)).row_count <= added THEN 'create' ELSE 'edit' END
+                WHEN is_hidden THEN 'delete'
                 WHEN added < 0 THEN CASE WHEN has_one_row THEN 'delete' WHEN (ringfence.find_rows(resource, false)).row_count = 0 THEN 'delete' ELSE 'edit' END
                 WHEN NOT has_added OR ringfence.is_parentless(resource) THEN 'edit'
                 WHEN (ringfence.find_rows(resource, false)).stored_name IS NOT NULL THEN 'edit' END AS action
@@ -2458,7 +2516,8 @@ BEGIN
                 ELSE NOT ringfence.has_old_rows(resource, array_agg(table_number) FILTER (WHERE removes_old_row)) END,
             bool_or(sets_independent))::ringfence.noted_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
-        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL AND operation <> 'RULES'
+        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
+            AND operation NOT IN ('RULES', 'HIDDEN', 'UNHIDDEN')
         GROUP BY resource, family ORDER BY resource);
 END $$;
 
@@ -3599,6 +3658,18 @@ BEGIN
     END IF;
 END $$;
 
+CREATE FUNCTION ringfence.note_hidden_row(table_number integer, old_resource text, new_resource text, hidden_rows integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF hidden_rows = 0 OR NOT ringfence.has_rules() THEN
+        RETURN;
+    ELSIF hidden_rows > 0 THEN
+        PERFORM ringfence.record_change(table_number, 'HIDDEN', new_resource, 0, is_only_noted => true);
+    ELSE
+        PERFORM ringfence.record_change(table_number, 'UNHIDDEN', old_resource, 0, is_only_noted => true);
+    END IF;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.reseed(claims jsonb, scopes text[] DEFAULT '{**}') RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     of_cluster text := claims->>'iss';
@@ -4314,8 +4385,9 @@ EXCEPTION WHEN SQLSTATE 'RF400' THEN
     RETURN false;
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.recorder_source(
-    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
+CREATE FUNCTION ringfence.recorder_source(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[],
+    soft_delete text[]
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     key record := ringfence.key_of(relation, family, columns);
@@ -4342,6 +4414,7 @@ DECLARE
             || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
         FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
         WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
+    read_hidden text := ringfence.soft_delete_source(soft_delete);
     record_one_row text := format($row$
         <<one_row>> DECLARE
             operation text := TG_OP;
@@ -4350,7 +4423,7 @@ DECLARE
             new_resource text;
             has_read_keys boolean;
             has_changed boolean;
-            changed text[];
+            changed text[];%15$s
         BEGIN
             IF operation = 'UPDATE' THEN
                 %5$s
@@ -4372,13 +4445,13 @@ DECLARE
                 /* end of names */
             EXCEPTION WHEN OTHERS THEN
                 operation := CASE WHEN has_read_keys THEN operation ELSE 'ALTERED' END;
-            END;
+            END;%16$s
             IF old_resource = new_resource THEN
                 IF NOT ringfence.is_guarded() THEN
                     %6$s
                     ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
                     EXIT one_row;
-                ELSIF operation = 'UPDATE' AND ringfence.state('summary') IS NULL THEN
+                ELSIF operation = 'UPDATE' AND ringfence.state('summary') IS NULL%17$s THEN
                     %8$s
                     ignored := ringfence.record_change(%1$s, operation, new_resource, 0, independent, changed => changed) IS NULL;
                     RETURN NULL;
@@ -4399,7 +4472,7 @@ DECLARE
                     %8$s
                     %10$s
                     ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
-                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
+                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key%18$s) IS NULL;
                     %11$s
                 END;
             ELSE
@@ -4410,15 +4483,134 @@ DECLARE
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END,
         CASE WHEN hide_independent IS NOT NULL THEN classify END,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
-        ringfence.recording_source(relation, table_number, family, columns), generated, ringfence.comparison_source(relation),
-        (SELECT relname FROM pg_class WHERE oid = relation));
+        ringfence.recording_source(relation, table_number, family, columns, read_hidden IS NOT NULL), generated, ringfence.comparison_source(relation),
+        (SELECT relname FROM pg_class WHERE oid = relation),
+        CASE WHEN read_hidden IS NOT NULL THEN ' hidden_rows integer := 0;' END, read_hidden,
+        CASE WHEN read_hidden IS NOT NULL THEN ' AND hidden_rows = 0' END, CASE WHEN read_hidden IS NOT NULL THEN ', hidden_rows => hidden_rows' END);
 BEGIN
     RETURN ringfence.statement_source(table_number, family, record_one_row);
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.protect_schema(
+CREATE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}', generated text[] DEFAULT '{}', soft_delete text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    body text := ringfence.recorder_source(relation, table_number, family, columns, ignore, independent, show, generated, soft_delete);
+BEGIN
+    EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
+    EXECUTE format('REVOKE EXECUTE ON FUNCTION ringfence.record_%1$s FROM PUBLIC; GRANT EXECUTE ON FUNCTION ringfence.record_%1$s TO %2$s',
+        table_number, (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
+END $$;
+
+CREATE FUNCTION ringfence.recording_source(relation regclass, table_number integer, family text, columns text[], has_soft_delete boolean)
+RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    note_hidden constant text := ' ignored := ringfence.note_hidden_row(%s, %s, %s, hidden_rows) IS NULL;';
+    label text := (SELECT left(regexp_replace(relname, '[^A-Za-z0-9_]', '_', 'g'), 40) FROM pg_class WHERE oid = relation);
+    primary_key text[] := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+        WHERE conrelid = relation AND contype = 'p' ORDER BY attnum);
+    read_primary_keys text;
+BEGIN
+    BEGIN
+        read_primary_keys := 'old_key := ' || ringfence.keys_source(relation, primary_key, 'old') || '::text; '
+            || 'new_key := ' || ringfence.keys_source(relation, primary_key, 'new') || '::text;';
+    EXCEPTION WHEN SQLSTATE 'RF400' THEN
+        read_primary_keys := NULL;
+    END;
+
+    RETURN format($source$
+        IF (old_resource IS NOT NULL OR operation = 'INSERT') AND (new_resource IS NOT NULL OR operation = 'DELETE') THEN
+            ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent, changed) IS NULL;%8$s
+        ELSE
+            DECLARE
+                old_key text;
+                new_key text;
+                old_name text;
+                new_name text;
+            BEGIN
+                BEGIN %4$s EXCEPTION WHEN OTHERS THEN NULL; END;
+                old_name := CASE WHEN operation <> 'INSERT' THEN ringfence.parentless_resource(%2$L, %5$s, %3$L, old_key) END;
+                new_name := CASE WHEN operation <> 'DELETE' THEN ringfence.parentless_resource(%2$L, %6$s, %3$L, new_key) END;
+                IF operation = 'UPDATE' THEN
+                    %7$s
+                END IF;
+                ignored := ringfence.record_parentless(%1$s, operation, old_resource, new_resource, independent, old_name, new_name,
+                    old_key IS NOT NULL, CASE WHEN operation = 'UPDATE' THEN NEW *= OLD ELSE false END, changed) IS NULL;%9$s
+            END;
+        END IF;$source$, table_number, family, label, read_primary_keys,
+        ringfence.keys_source(relation, columns, 'old'), ringfence.keys_source(relation, columns, 'new'),
+        (SELECT string_agg(format('new.%1$I := old.%1$I;', name), ' ') FROM unnest(columns) AS name),
+        CASE WHEN has_soft_delete THEN format(note_hidden, table_number, 'old_resource', 'new_resource') END,
+        CASE WHEN has_soft_delete THEN format(note_hidden, table_number, 'coalesce(old_resource, old_name)', 'coalesce(new_resource, new_name)') END);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.refresh_columns(of_relation regclass) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    recorder record;
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    FOR recorder IN SELECT installed.* FROM ringfence.installed_recorders() AS installed JOIN pg_proc ON oid = to_regproc('ringfence.record_' || number)
+        WHERE relation = of_relation AND strpos(prosrc, ringfence.comparison_source(of_relation)) = 0
+    LOOP
+        PERFORM ringfence.create_recorder(of_relation, recorder.number, recorder.family, recorder.columns,
+            recorder.ignore, recorder.independent, recorder.show, recorder.generated, recorder.soft_delete);
+        UPDATE ringfence.protected_tables SET columns_since = clock_timestamp() WHERE number = recorder.number;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.refresh_protections() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    recorder record;
+    key record;
+    protected ringfence.protected_tables;
+BEGIN
+    INSERT INTO ringfence.protected_tables
+    SELECT number, relation::text, format(replace(family, '{}', '{%s}'), VARIADIC columns), family,
+        '^' || replace(regexp_replace(family, '([.+])', E'[\\1]', 'g'), '{}', '(.+)') || '$', ringfence.is_parent(relation, columns),
+        coalesce(ringfence.layout_of(relation), '')
+    FROM ringfence.installed_recorders() ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        UPDATE ringfence.history SET has_protected_tables = true;
+    END IF;
+    PERFORM ringfence.ensure_seal_key();
+
+    FOR recorder IN SELECT * FROM ringfence.installed_recorders() ORDER BY number LOOP
+        SELECT * INTO protected FROM ringfence.protected_tables WHERE number = recorder.number;
+        BEGIN
+            IF protected.table_name <> recorder.relation::text OR ringfence.layout_of(recorder.relation) IS NULL THEN
+                PERFORM ringfence.reject_altered(protected.table_name);
+            END IF;
+            PERFORM ringfence.check_protectable(recorder.relation, protected.template, '{}');
+
+            IF pg_has_role(recorder.owner, 'USAGE') THEN
+                PERFORM ringfence.refresh_columns(recorder.relation);
+                key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
+                UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
+                PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
+                    recorder.ignore, recorder.independent, recorder.show, recorder.generated, recorder.soft_delete);
+                EXECUTE format('DROP FUNCTION IF EXISTS ringfence.find_%1$s, ringfence.lock_%1$s', recorder.number);
+                PERFORM ringfence.create_locker(recorder.relation, recorder.number, recorder.family, recorder.columns);
+                PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
+                PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
+                PERFORM ringfence.warn_of_gaps(protected);
+            ELSE
+                PERFORM ringfence.protect(recorder.relation, protected.template,
+                    ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.generated) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))), recorder.soft_delete);
+            END IF;
+        EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
+            RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;
+        END;
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.protect_schema(
     prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
+    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}', soft_delete text[] DEFAULT '{}'
 ) RETURNS TABLE (table_name text, template text, is_changed boolean) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     tables oid[];
@@ -4426,12 +4618,12 @@ DECLARE
     scripts text[];
     wanted record;
 BEGIN
-    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated) > 0 OR prefix !~ '^[^{}]+$' THEN
+    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated, soft_delete) > 0 OR prefix !~ '^[^{}]+$' THEN
         RAISE 'cannot protect the schema %: an argument is null, or the prefix is invalid; use a prefix such as shop', schema USING ERRCODE = 'RF400';
     END IF;
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     tables := ringfence.tables_in(schema, exclude);
-    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
+    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated || soft_delete), ringfence.check_own_keys(tables, parts);
     PERFORM ringfence.exclude(oid) FROM pg_class
     WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = schema) AND relname = ANY (exclude) AND relkind IN ('r', 'p');
 
@@ -4444,12 +4636,14 @@ BEGIN
     FOR wanted IN
         SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
             ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show,
-            ringfence.listed_columns(relation, generated) AS generated
+            ringfence.listed_columns(relation, generated) AS generated, ringfence.listed_columns(relation, soft_delete) AS soft_delete
         FROM unnest(tables) AS relation
     LOOP
         PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
         BEGIN
-            IF ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated) THEN
+            IF ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated,
+                wanted.soft_delete)
+            THEN
                 PERFORM ringfence.refresh_columns(wanted.relation);
                 CONTINUE;
             END IF;
@@ -4459,8 +4653,8 @@ BEGIN
             RAISE '%, or list the table in exclude', SQLERRM USING ERRCODE = 'RF400';
         END;
         changed := changed || wanted.relation::text;
-        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L)',
-            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L, %L)',
+            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated, wanted.soft_delete);
     END LOOP;
 
     PERFORM ringfence.set_state('defers_warnings', 'on');
@@ -4472,9 +4666,53 @@ BEGIN
     WHERE known.table_name IN (SELECT unnest(tables)::regclass::text) ORDER BY known.table_name COLLATE "C";
 END $$;
 
-CREATE OR REPLACE FUNCTION ringfence.protect(
+CREATE FUNCTION ringfence.is_protected_as(
+    of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[],
+    of_soft_delete text[] DEFAULT '{}'
+) RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    columns text[] := ringfence.template_columns(of_template);
+    known ringfence.protected_tables;
+BEGIN
+    PERFORM ringfence.reject_secret_key(of_relation, columns);
+    SELECT * INTO known FROM ringfence.protected_tables WHERE table_name = of_relation::text AND template = of_template;
+    IF NOT FOUND OR NOT columns <@ ringfence.columns_of(of_relation) OR NOT ringfence.has_triggers(of_relation, known.number)
+        OR ringfence.is_new_layout(known.layout, ringfence.layout_of(of_relation)) IS NOT FALSE
+        OR known.is_parent <> ringfence.is_parent(of_relation, columns)
+    THEN
+        RETURN false;
+    END IF;
+
+    RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
+            AND ringfence.without_names(prosrc) = ringfence.without_names(
+                ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated, of_soft_delete))
+            AND (pg_has_role(proowner, 'USAGE') OR strpos(prosrc, ringfence.comparison_source(of_relation)) > 0))
+        AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
+            AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));
+END $$;
+
+CREATE FUNCTION ringfence.check_soft_delete(relation regclass, soft_delete text[], other_columns text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    name text;
+    problem text;
+BEGIN
+    FOREACH name IN ARRAY coalesce(soft_delete, '{}') LOOP
+        SELECT CASE
+            WHEN name = ANY (other_columns) THEN 'is ignored, independent or in the template; remove it from there'
+            WHEN attgenerated = 'v' THEN 'is virtual, so triggers cannot read it; name a stored column'
+            WHEN typcategory <> 'B' AND (typcategory <> 'D' OR attnotnull) THEN 'must be a boolean, or a timestamp that can be null; name another column' END
+        INTO problem FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid WHERE attrelid = relation AND attname = name AND attnum > 0;
+
+        IF problem IS NOT NULL OR NOT FOUND THEN
+            RAISE 'cannot protect %: the column % in soft_delete %', relation, name, coalesce(problem, 'does not exist; name another column')
+                USING ERRCODE = 'RF400';
+        END IF;
+    END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.protect(
     relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}',
-    generated text[] DEFAULT '{}'
+    generated text[] DEFAULT '{}', soft_delete text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
@@ -4484,6 +4722,7 @@ DECLARE
     table_number integer;
 BEGIN
     PERFORM ringfence.check_protectable(relation, template, ignore, independent, show, generated);
+    PERFORM ringfence.check_soft_delete(relation, soft_delete, columns || ignore || independent);
     PERFORM ringfence.reject_secret_key(relation, columns);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
@@ -4526,7 +4765,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated, soft_delete);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_locker(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
@@ -4656,6 +4895,25 @@ BEGIN
     IF with_command_key THEN
         command_key := ringfence.command_key();
     END IF;
+END $$;
+
+CREATE FUNCTION ringfence.edits_of(resource text)
+RETURNS TABLE (changed_at timestamptz, actor text, run text, columns text[], inserted text[], deleted text[], is_whole_table boolean)
+LANGUAGE plpgsql STABLE STRICT SET jit = off AS $$
+#variable_conflict use_column
+DECLARE
+    families text[] := (ringfence.tables_of(resource)).families;
+    name text := coalesce((ringfence.find_version(resource)).stored_name, resource);
+BEGIN
+    RETURN QUERY
+    WITH items AS (
+        SELECT DISTINCT part.*, record.resource <> name AS is_whole_table
+        FROM ringfence.changes AS record, ringfence.newest_changes(ARRAY[record], NULL) AS part WHERE record.resource = ANY (families || name)),
+    named AS (SELECT *, split_part(item, ' ', 1) AS verb, substr(item, strpos(item, ' ') + 1) AS object FROM items)
+    SELECT nullif(max(changed_at), '-infinity'), actor, run, array_agg(DISTINCT object COLLATE "default") FILTER (WHERE verb = 'updated'),
+        array_agg(DISTINCT object COLLATE "default") FILTER (WHERE verb = 'inserted'),
+        array_agg(DISTINCT object COLLATE "default") FILTER (WHERE verb = 'deleted'), is_whole_table
+    FROM named GROUP BY id, actor, run, is_whole_table ORDER BY max(changed_at) DESC, id DESC;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.claim_effect(of_continuation jsonb, of_deadline_unix_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
@@ -5082,7 +5340,7 @@ BEGIN
         WITH wanted AS (SELECT name, place, to_regclass(name) AS relation FROM unnest(names) WITH ORDINALITY AS listed (name, place)),
         installed AS MATERIALIZED (
             SELECT relation, jsonb_build_object('template', template, 'ignore', ignore, 'independent', independent, 'show', show,
-                'generated', generated) AS options
+                'generated', generated, 'soft_delete', soft_delete) AS options
             FROM ringfence.installed_recorders() JOIN ringfence.protected_tables USING (number)
             WHERE relation IN (SELECT relation FROM wanted) AND to_regclass(table_name) = relation AND ringfence.layout_of(relation) IS NOT NULL)
         SELECT jsonb_build_object('columns', columns,
@@ -5094,10 +5352,11 @@ BEGIN
         FROM wanted, ringfence.columns_of(wanted.relation) AS columns ORDER BY place));
 END $$;
 
-CREATE FUNCTION ringfence.keep_protection(relation regclass, template text, ignore text[], independent text[], show text[], generated text[])
-RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.keep_protection(
+    relation regclass, template text, ignore text[], independent text[], show text[], generated text[], soft_delete text[] DEFAULT '{}'
+) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-    IF NOT ringfence.is_protected_as(relation, template, ignore, independent, show, generated) THEN
+    IF NOT ringfence.is_protected_as(relation, template, ignore, independent, show, generated, soft_delete) THEN
         RETURN false;
     END IF;
     PERFORM ringfence.refresh_columns(relation);
@@ -5367,6 +5626,23 @@ $$;
 
 CREATE OR REPLACE FUNCTION ringfence.earlier_ids() RETURNS bigint[] LANGUAGE sql STABLE AS $$ SELECT coalesce(ringfence.state('earlier_ids')::bigint[], '{}') $$;
 
+CREATE FUNCTION ringfence.soft_delete_source(soft_delete text[]) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT format($source$
+            IF ringfence.is_guarded() THEN
+                DECLARE
+                    soft_delete_columns text[] := %L;
+                BEGIN
+                    hidden_rows := (%s)::integer - (%s)::integer;
+                EXCEPTION WHEN undefined_column THEN
+                    RAISE 'the protected table %% has lost a column of soft_delete; call ringfence.protect for it again', TG_RELID::regclass
+                        USING ERRCODE = 'RF500';
+                END;
+            END IF;$source$, array_agg(name ORDER BY name),
+        string_agg(format('coalesce(new.%I::text, ''false'') <> ''false''', name), ' OR ' ORDER BY name),
+        string_agg(format('coalesce(old.%I::text, ''false'') <> ''false''', name), ' OR ' ORDER BY name))
+    FROM (SELECT DISTINCT unnest(soft_delete) COLLATE "C") AS listed (name) HAVING count(*) > 0
+$$;
+
 CREATE FUNCTION ringfence.is_open(attempt jsonb) RETURNS boolean LANGUAGE sql STABLE AS $$ SELECT ringfence.open_key() = attempt->>'key' $$;
 
 CREATE OR REPLACE FUNCTION ringfence.earlier_commit() RETURNS jsonb LANGUAGE sql STABLE AS $$
@@ -5466,6 +5742,22 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 CREATE OR REPLACE FUNCTION ringfence.epoch() RETURNS text LANGUAGE sql STABLE AS $$ SELECT (ringfence.current_period()).epoch $$;
+
+CREATE FUNCTION ringfence.installed_recorders()
+RETURNS TABLE (
+    number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[], generated text[],
+    soft_delete text[]
+) LANGUAGE sql STABLE AS $$
+    SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(source FROM 'append_change[(]''([^'']+)'),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(source, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(source, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(source, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ringfence.array_after(source, 'shown => '), ringfence.array_after(source, 'generated_columns text[[][]] := '),
+        ringfence.array_after(source, 'soft_delete_columns text[[][]] := ')
+    FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid,
+        ringfence.without_names(prosrc) AS source
+    WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
+$$;
 
 CREATE FUNCTION ringfence.shared_timeout_ms() RETURNS text LANGUAGE sql AS $$
     SELECT CASE WHEN clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7
@@ -5636,11 +5928,52 @@ CREATE OR REPLACE FUNCTION ringfence.has_triggers(relation regclass, table_numbe
     FROM (SELECT relation UNION SELECT relid FROM pg_partition_tree(relation)) AS tree (member)
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.written_columns(changes ringfence.row_change[])
+RETURNS TABLE (table_number integer, change text, name text, relation oid, column_number smallint, code text) LANGUAGE sql STABLE AS $$
+    SELECT table_number, change, name, attrelid, attnum, concat(table_number, left(change, 1), attnum)
+    FROM (SELECT DISTINCT table_number, change, jsonb_object_keys(new_digests) AS name FROM unnest(changes) WHERE change IS NOT NULL) AS written
+    JOIN ringfence.installed_recorders() ON number = table_number JOIN pg_attribute ON attrelid = relation AND attname = name
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.seal_marks(changes ringfence.row_change[]) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT 'unbound=' || string_agg(place || ':' || marks, ',' ORDER BY place)
+    FROM ringfence.listed_rows(changes) JOIN ringfence.protected_tables ON number = (item).table_number,
+        LATERAL (SELECT concat_ws('.', CASE WHEN (item).change = 'inserted' AND (item).unbound && ringfence.template_columns(template) THEN 'r' END,
+                string_agg((ordinality - 1)::text, '.' ORDER BY ordinality))
+            FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY WHERE value->>'name' = ANY ((item).unbound)) AS marked (marks)
+    WHERE marks <> '' AND (item).change <> 'deleted'
+$$;
+
 CREATE FUNCTION ringfence.is_secret_key(of_relation regclass, of_columns text[], of_name text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN NOT ringfence.is_credential_name(of_name) THEN false
         WHEN folded !~ '(token|hash|digest|salt)$' OR folded ~ '(^|access|api|auth|bearer|invite|refresh|reset|session)token$' THEN true
         ELSE NOT EXISTS (SELECT FROM ringfence.installed_recorders() WHERE relation = of_relation AND columns @> of_columns) END
     FROM ringfence.folded_name(of_name) AS folded
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.bound_values(changes ringfence.row_change[], free text[])
+RETURNS TABLE (row_index bigint, name text, value text, can_differ boolean, target bigint)
+LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
+    WITH RECURSIVE columns AS MATERIALIZED (SELECT *, code = ANY (free) AS is_free FROM ringfence.written_columns(changes)),
+    written AS MATERIALIZED (
+        SELECT row_index, change, name, digest, relation, column_number, coalesce(is_free AND digest IS NOT NULL, false) AS is_free
+        FROM (SELECT ordinality AS row_index, table_number, change, key AS name, value AS digest
+            FROM unnest(changes) WITH ORDINALITY, jsonb_each_text(new_digests) WHERE change IS NOT NULL) AS noted
+        LEFT JOIN columns USING (table_number, change, name)),
+    links AS MATERIALIZED (
+        SELECT conrelid, own_number, confrelid, other_number FROM pg_constraint, unnest(conkey, confkey) AS pair (own_number, other_number)
+        WHERE contype = 'f' AND conrelid IN (SELECT relation FROM columns)),
+    copies (row_index, change, relation, column_number, digest, target) AS (
+        SELECT NULL::bigint, change, relation, column_number, digest, min(row_index) FROM written
+        WHERE is_free AND (relation, column_number) IN (SELECT confrelid, other_number FROM links)
+        GROUP BY change, relation, column_number, digest HAVING count(*) = 1
+        UNION
+        SELECT own.row_index, own.change, own.relation, own.column_number, own.digest, other.target
+        FROM copies AS other JOIN links ON (confrelid, other_number) = (other.relation, other.column_number)
+        JOIN written AS own ON (own.relation, own.column_number, own.digest) = (conrelid, own_number, other.digest)
+        WHERE other.change = 'inserted')
+    SELECT row_index, name, CASE WHEN target IS NOT NULL THEN 'new row' WHEN is_free THEN 'free' ELSE digest END, is_free OR target IS NOT NULL, target
+    FROM written LEFT JOIN (SELECT row_index, column_number, min(target) AS target FROM copies GROUP BY 1, 2) AS linked USING (row_index, column_number)
 $$;
 
 -- END GENERATED

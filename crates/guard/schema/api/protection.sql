@@ -4,8 +4,8 @@
 --   columns       Empty if the table does not exist.
 --   is_table      False also for a view.
 --   is_excluded   Whether agents' handlers may change it unchecked.
---   installed     The `template`, `ignore`, `independent`, `show` and `generated` of its triggers. Null if it has none, if they are disabled,
---                 or if it was renamed.
+--   installed     The `template`, `ignore`, `independent`, `show`, `generated` and `soft_delete` of its triggers. Null if it has none, if
+--                 they are disabled, or if it was renamed.
 --   entries       Its rows of `protected_tables`, also from before it was renamed or replaced. Each has a `table_name`, a `template`, and
 --                 `has_columns`, which is false if that template names a column that is gone.
 --
@@ -23,7 +23,7 @@ BEGIN
         WITH wanted AS (SELECT name, place, to_regclass(name) AS relation FROM unnest(names) WITH ORDINALITY AS listed (name, place)),
         installed AS MATERIALIZED (
             SELECT relation, jsonb_build_object('template', template, 'ignore', ignore, 'independent', independent, 'show', show,
-                'generated', generated) AS options
+                'generated', generated, 'soft_delete', soft_delete) AS options
             FROM ringfence.installed_recorders() JOIN ringfence.protected_tables USING (number)
             WHERE relation IN (SELECT relation FROM wanted) AND to_regclass(table_name) = relation AND ringfence.layout_of(relation) IS NOT NULL)
         SELECT jsonb_build_object('columns', columns,
@@ -37,10 +37,11 @@ END $$;
 
 -- Returns whether a table is already protected as `protect` would protect it, and if so, lets its triggers name its new columns. A call of
 -- `protect` would lock the table, and outdate every read of it.
-CREATE FUNCTION ringfence.keep_protection(relation regclass, template text, ignore text[], independent text[], show text[], generated text[])
-RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.keep_protection(
+    relation regclass, template text, ignore text[], independent text[], show text[], generated text[], soft_delete text[] DEFAULT '{}'
+) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-    IF NOT ringfence.is_protected_as(relation, template, ignore, independent, show, generated) THEN
+    IF NOT ringfence.is_protected_as(relation, template, ignore, independent, show, generated, soft_delete) THEN
         RETURN false;
     END IF;
     PERFORM ringfence.refresh_columns(relation);

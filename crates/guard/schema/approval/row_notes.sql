@@ -23,11 +23,14 @@ CREATE UNLOGGED TABLE ringfence.row_notes (
     -- A digest of the primary key before the statement, if the resource does not determine that.
     row_key bytea,
     -- The result of `written_values`, for any number of rows.
-    new_digests jsonb
+    new_digests jsonb,
+    -- 1 for a soft delete, and -1 if such a row is restored or gone.
+    hidden_rows integer NOT NULL DEFAULT 0
 );
 CREATE INDEX row_notes_place ON ringfence.row_notes (transaction_id, old_place);
 
 -- The net effect of a write on one row. `change` is `inserted`, `updated`, `deleted`, or null if the row was inserted and deleted again.
+-- A soft delete is `deleted` too, but keeps its `new_resource` and `new_digests`, so that a seal binds what else it writes.
 CREATE TYPE ringfence.row_change AS (
     ordinal bigint, table_number integer, change text, old_resource text COLLATE "C", new_resource text COLLATE "C", sets_independent boolean,
     shown text[], changed_columns text[], old_values jsonb, new_values jsonb, row_key bytea, new_digests jsonb, unbound text[]
@@ -85,7 +88,7 @@ ALTER TABLE ringfence.row_notes ENABLE ALWAYS TRIGGER unsettled;
 -- Notes a row for a table's trigger, which has already given the ignored columns of `new_row` their old values.
 CREATE FUNCTION ringfence.note_row(
     table_number integer, operation text, relation oid, old_place tid, new_place tid, old_resource text, new_resource text,
-    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[], row_key bytea DEFAULT NULL
+    old_row anyelement, new_row anyelement, sets_independent boolean, shown text[], row_key bytea DEFAULT NULL, hidden_rows integer DEFAULT 0
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     is_changed boolean := operation <> 'UNCHANGED';
@@ -136,7 +139,7 @@ BEGIN
     shown := CASE WHEN changed_columns IS NOT NULL THEN shown END;
     row_key := CASE WHEN operation <> 'INSERT' THEN row_key END;
     INSERT INTO ringfence.row_notes VALUES (txid_current(), ordinal, table_number, place_before, place_after, old_resource, new_resource,
-        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests);
+        is_changed, sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, hidden_rows);
 END $$;
 
 -- Returns the columns that an update has changed, and the values of the shown ones. A value keeps one character more than a summary
@@ -169,10 +172,10 @@ CREATE FUNCTION ringfence.noted_value(value text) RETURNS text LANGUAGE sql STAB
 $$;
 
 -- Returns the `change` of a row, given its first and its last place.
-CREATE FUNCTION ringfence.change_between(old_place text, new_place text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+CREATE FUNCTION ringfence.change_between(old_place text, new_place text, hidden_rows integer) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
         WHEN starts_with(old_place, '+') THEN CASE WHEN new_place IS NOT NULL THEN 'inserted' END
-        WHEN new_place IS NULL THEN 'deleted' ELSE 'updated' END
+        WHEN new_place IS NULL OR hidden_rows > 0 THEN 'deleted' ELSE 'updated' END
 $$;
 
 -- Returns the net effect on each row of the changes after the first `earlier_rows`. It follows each row from its first place to its last.
@@ -186,8 +189,8 @@ BEGIN
         OR NOT EXISTS (SELECT new_place FROM ringfence.row_notes WHERE transaction_id = own_id
             INTERSECT SELECT old_place FROM ringfence.row_notes WHERE transaction_id = own_id)
     THEN
-        RETURN ARRAY(SELECT (ordinal, table_number, ringfence.change_between(old_place, new_place), old_resource, new_resource, sets_independent,
-                shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
+        RETURN ARRAY(SELECT (ordinal, table_number, ringfence.change_between(old_place, new_place, hidden_rows), old_resource, new_resource,
+                sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
             FROM ringfence.row_notes WHERE transaction_id = own_id AND ordinal > earlier_rows AND is_changed);
     END IF;
 
@@ -204,13 +207,14 @@ BEGIN
                 CASE WHEN note.new_place IS NULL THEN known.new_resource ELSE note.new_resource END,
                 known.is_changed OR note.is_changed, known.sets_independent OR note.sets_independent, known.shown,
                 ARRAY(SELECT DISTINCT unnest(known.changed_columns || note.changed_columns)),
-                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key, known.new_digests || note.new_digests
+                note.old_values || known.old_values, known.new_values || note.new_values, known.row_key, known.new_digests || note.new_digests,
+                known.hidden_rows + note.hidden_rows
             FROM followed AS known,
                 LATERAL (SELECT * FROM ringfence.row_notes WHERE transaction_id = own_id AND old_place = known.new_place LIMIT 1) AS note)
-        SELECT (ordinal, table_number, change, old_resource, CASE WHEN change IS DISTINCT FROM 'deleted' THEN new_resource END,
-            sets_independent, shown, changed_columns, old_values, new_values, row_key, new_digests, NULL)::ringfence.row_change
+        SELECT (ordinal, table_number, change, old_resource, CASE WHEN new_place IS NOT NULL OR change IS NULL THEN new_resource END, sets_independent,
+            shown, changed_columns, old_values, new_values, row_key, CASE WHEN new_place IS NULL THEN '{}' ELSE new_digests END, NULL)::ringfence.row_change
         FROM (
-            SELECT DISTINCT ON (old_place) *, ringfence.change_between(old_place, new_place) AS change
+            SELECT DISTINCT ON (old_place) *, ringfence.change_between(old_place, new_place, hidden_rows) AS change
             FROM followed ORDER BY old_place, step DESC) AS net
         WHERE is_changed);
 END $$;

@@ -3,6 +3,7 @@
 -- A route such as `POST /products/bulk` has one action, whatever its handler does. So each changed resource also has the action `create`,
 -- `edit` or `delete`, and the rules of a grant with `judges_rows` apply to that. A change of only parts, or of ignored columns, is an `edit`.
 -- If a resource ends with more or fewer rows in a table, that is also a `create` or a `delete`. Replacing its rows, as an ORM does, is not.
+-- A soft delete counts as the removal of its row. Restoring that row is an `edit` that adds one, because its resource has existed all along.
 --
 -- If a rule holds a change, a route with `summary` asks as `summaries.sql` describes. Any other asks with a summary of only its resources, and
 -- the approved write must change the same ones.
@@ -52,23 +53,26 @@ BEGIN
             FROM ringfence.protected_tables WHERE number > 0),
         by_table AS (
             SELECT resource, table_number AS number, sum(added_rows) AS added_rows, bool_or(added_rows > 0) AS has_added,
-                bool_and(operation = 'RULES') AS is_ignored
+                bool_and(operation = 'RULES') AS is_ignored,
+                count(*) FILTER (WHERE operation = 'HIDDEN') - count(*) FILTER (WHERE operation = 'UNHIDDEN') AS hidden_rows
             FROM ringfence.unchecked_changes
             WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
-                AND (needs_grant OR operation = 'RULES' OR (resource = subject AND operation <> 'UNCHANGED'))
+                AND (needs_grant OR operation IN ('RULES', 'HIDDEN', 'UNHIDDEN') OR (resource = subject AND operation <> 'UNCHANGED'))
             GROUP BY resource, table_number),
         noted AS (
             -- The action is that of the resource. Beside the table of its parts, an approver would take removed rows for updated ones.
             SELECT resource, min(family) AS family, coalesce(min(number) FILTER (WHERE decides), min(parent_number)) AS table_number,
                 coalesce(sum(added_rows) FILTER (WHERE decides), 0) AS added, bool_or(decides AND has_added) AS has_added,
                 bool_and(parents = 1) OR ringfence.is_parentless(resource) AS has_one_row, bool_and(is_ignored) AS is_ignored,
-                array_remove(ARRAY[CASE WHEN bool_or(added_rows > 0) THEN 'create' END, CASE WHEN bool_or(added_rows < 0) THEN 'delete' END], NULL)
-                    AS part_actions
+                bool_or(hidden_rows > 0 AND (is_parent OR ringfence.is_parentless(resource))) AS is_hidden,
+                array_remove(ARRAY[CASE WHEN bool_or(added_rows > hidden_rows) THEN 'create' END,
+                    CASE WHEN bool_or(added_rows < greatest(hidden_rows, 0)) THEN 'delete' END], NULL) AS part_actions
             FROM by_table JOIN tables USING (number), LATERAL (SELECT is_parent OR parents = 0 OR ringfence.is_parentless(resource)) AS role (decides)
             GROUP BY resource),
         judged AS MATERIALIZED (
             SELECT *, CASE
                 WHEN added > 0 THEN CASE WHEN has_one_row THEN 'create' WHEN (ringfence.find_rows(resource)).row_count <= added THEN 'create' ELSE 'edit' END
+                WHEN is_hidden THEN 'delete'
                 WHEN added < 0 THEN CASE WHEN has_one_row THEN 'delete' WHEN (ringfence.find_rows(resource, false)).row_count = 0 THEN 'delete' ELSE 'edit' END
                 WHEN NOT has_added OR ringfence.is_parentless(resource) THEN 'edit'
                 -- Otherwise the write has removed its own row again.

@@ -75,11 +75,11 @@ CREATE FUNCTION ringfence.is_identity(relation oid, number smallint) RETURNS boo
 $$;
 
 -- Returns the columns that a write sets, for each table and kind of change. `code` names one in a seal, as in `3i1`: the table's
--- number, `i` or `u`, and the column's number.
+-- number, `i`, `u` or for a soft delete `d`, and the column's number.
 CREATE FUNCTION ringfence.written_columns(changes ringfence.row_change[])
 RETURNS TABLE (table_number integer, change text, name text, relation oid, column_number smallint, code text) LANGUAGE sql STABLE AS $$
     SELECT table_number, change, name, attrelid, attnum, concat(table_number, left(change, 1), attnum)
-    FROM (SELECT DISTINCT table_number, change, jsonb_object_keys(new_digests) AS name FROM unnest(changes) WHERE change <> 'deleted') AS written
+    FROM (SELECT DISTINCT table_number, change, jsonb_object_keys(new_digests) AS name FROM unnest(changes) WHERE change IS NOT NULL) AS written
     JOIN ringfence.installed_recorders() ON number = table_number JOIN pg_attribute ON attrelid = relation AND attname = name
 $$;
 
@@ -101,7 +101,7 @@ LANGUAGE sql STABLE SET enable_nestloop = off SET jit = off AS $$
     written AS MATERIALIZED (
         SELECT row_index, change, name, digest, relation, column_number, coalesce(is_free AND digest IS NOT NULL, false) AS is_free
         FROM (SELECT ordinality AS row_index, table_number, change, key AS name, value AS digest
-            FROM unnest(changes) WITH ORDINALITY, jsonb_each_text(new_digests) WHERE change <> 'deleted') AS noted
+            FROM unnest(changes) WITH ORDINALITY, jsonb_each_text(new_digests) WHERE change IS NOT NULL) AS noted
         LEFT JOIN columns USING (table_number, change, name)),
     links AS MATERIALIZED (
         SELECT conrelid, own_number, confrelid, other_number FROM pg_constraint, unnest(conkey, confkey) AS pair (own_number, other_number)
@@ -195,7 +195,7 @@ CREATE FUNCTION ringfence.seal_marks(changes ringfence.row_change[]) RETURNS tex
         LATERAL (SELECT concat_ws('.', CASE WHEN (item).change = 'inserted' AND (item).unbound && ringfence.template_columns(template) THEN 'r' END,
                 string_agg((ordinality - 1)::text, '.' ORDER BY ordinality))
             FROM jsonb_array_elements(entry->'columns') WITH ORDINALITY WHERE value->>'name' = ANY ((item).unbound)) AS marked (marks)
-    WHERE marks <> ''
+    WHERE marks <> '' AND (item).change <> 'deleted'
 $$;
 
 -- Returns the field `tables` of a seal.

@@ -104,7 +104,7 @@ BEGIN
     RETURN upper(left(title, 1) COLLATE "C") || substr(title, 2) || caveat;
 END $$;
 
--- Puts the route's action before a title, because the rows can hide the act: a soft delete is an update. A title that starts with a
+-- Puts the route's action before a title, because the rows can hide the act: a cancellation is an update. A title that starts with a
 -- deletion, or with the action's own verb, hides nothing. Words that say no more than a method, and path parameters, are left out.
 CREATE FUNCTION ringfence.with_action(action text, title text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN words = '{}' OR split_part(title, ' ', 1) IN ('delete', lower(words[cardinality(words)] COLLATE "C")) THEN title

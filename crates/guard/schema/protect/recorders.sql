@@ -89,7 +89,8 @@ END $$;
 --
 -- The two common updates, of a person and of an agent, return as early as they can. Each expression that they reach costs every transaction.
 CREATE FUNCTION ringfence.recorder_source(
-    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[]
+    relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[], show text[], generated text[],
+    soft_delete text[]
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     key record := ringfence.key_of(relation, family, columns);
@@ -119,6 +120,7 @@ DECLARE
             || '))); EXCEPTION WHEN OTHERS THEN NULL; END;'
         FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY ((indkey::smallint[])[0:indnkeyatts - 1])
         WHERE indrelid = relation AND indisprimary HAVING bool_or(strpos(key.old_name, 'OLD.' || quote_ident(attname) || '::') = 0));
+    read_hidden text := ringfence.soft_delete_source(soft_delete);
     record_one_row text := format($row$
         <<one_row>> DECLARE
             operation text := TG_OP;
@@ -127,7 +129,7 @@ DECLARE
             new_resource text;
             has_read_keys boolean;
             has_changed boolean;
-            changed text[];
+            changed text[];%15$s
         BEGIN
             IF operation = 'UPDATE' THEN
                 %5$s
@@ -149,13 +151,13 @@ DECLARE
                 /* end of names */
             EXCEPTION WHEN OTHERS THEN
                 operation := CASE WHEN has_read_keys THEN operation ELSE 'ALTERED' END;
-            END;
+            END;%16$s
             IF old_resource = new_resource THEN
                 IF NOT ringfence.is_guarded() THEN
                     %6$s
                     ignored := ringfence.append_change(new_resource%7$s, changed => changed) IS NULL;
                     EXIT one_row;
-                ELSIF operation = 'UPDATE' AND ringfence.state('summary') IS NULL THEN
+                ELSIF operation = 'UPDATE' AND ringfence.state('summary') IS NULL%17$s THEN
                     %8$s
                     ignored := ringfence.record_change(%1$s, operation, new_resource, 0, independent, changed => changed) IS NULL;
                     RETURN NULL;
@@ -176,7 +178,7 @@ DECLARE
                     %8$s
                     %10$s
                     ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
-                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key) IS NULL;
+                        OLD, NEW, independent IS NOT NULL, shown => %9$L, row_key => row_key%18$s) IS NULL;
                     %11$s
                 END;
             ELSE
@@ -187,8 +189,10 @@ DECLARE
         CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END,
         CASE WHEN hide_independent IS NOT NULL THEN classify END,
         ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)), read_row_key,
-        ringfence.recording_source(relation, table_number, family, columns), generated, ringfence.comparison_source(relation),
-        (SELECT relname FROM pg_class WHERE oid = relation));
+        ringfence.recording_source(relation, table_number, family, columns, read_hidden IS NOT NULL), generated, ringfence.comparison_source(relation),
+        (SELECT relname FROM pg_class WHERE oid = relation),
+        CASE WHEN read_hidden IS NOT NULL THEN ' hidden_rows integer := 0;' END, read_hidden,
+        CASE WHEN read_hidden IS NOT NULL THEN ' AND hidden_rows = 0' END, CASE WHEN read_hidden IS NOT NULL THEN ', hidden_rows => hidden_rows' END);
 BEGIN
     RETURN ringfence.statement_source(table_number, family, record_one_row);
 END $$;
@@ -196,10 +200,10 @@ END $$;
 -- Creates the trigger function `record_N`.
 CREATE FUNCTION ringfence.create_recorder(
     relation regclass, table_number integer, family text, columns text[], ignore text[], independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}', generated text[] DEFAULT '{}'
+    show text[] DEFAULT '{}', generated text[] DEFAULT '{}', soft_delete text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    body text := ringfence.recorder_source(relation, table_number, family, columns, ignore, independent, show, generated);
+    body text := ringfence.recorder_source(relation, table_number, family, columns, ignore, independent, show, generated, soft_delete);
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
@@ -217,9 +221,10 @@ CREATE FUNCTION ringfence.keys_source(relation regclass, columns text[], of_row 
 $$;
 
 -- Returns the statement with which `record_N` ends. If a migration has renamed the primary key, the rows share one resource.
-CREATE FUNCTION ringfence.recording_source(relation regclass, table_number integer, family text, columns text[]) RETURNS text
-LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.recording_source(relation regclass, table_number integer, family text, columns text[], has_soft_delete boolean)
+RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
+    note_hidden constant text := ' ignored := ringfence.note_hidden_row(%s, %s, %s, hidden_rows) IS NULL;';
     label text := (SELECT left(regexp_replace(relname, '[^A-Za-z0-9_]', '_', 'g'), 40) FROM pg_class WHERE oid = relation);
     primary_key text[] := ARRAY(SELECT attname FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
         WHERE conrelid = relation AND contype = 'p' ORDER BY attnum);
@@ -234,7 +239,7 @@ BEGIN
 
     RETURN format($source$
         IF (old_resource IS NOT NULL OR operation = 'INSERT') AND (new_resource IS NOT NULL OR operation = 'DELETE') THEN
-            ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent, changed) IS NULL;
+            ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent, changed) IS NULL;%8$s
         ELSE
             DECLARE
                 old_key text;
@@ -249,11 +254,13 @@ BEGIN
                     %7$s
                 END IF;
                 ignored := ringfence.record_parentless(%1$s, operation, old_resource, new_resource, independent, old_name, new_name,
-                    old_key IS NOT NULL, CASE WHEN operation = 'UPDATE' THEN NEW *= OLD ELSE false END, changed) IS NULL;
+                    old_key IS NOT NULL, CASE WHEN operation = 'UPDATE' THEN NEW *= OLD ELSE false END, changed) IS NULL;%9$s
             END;
         END IF;$source$, table_number, family, label, read_primary_keys,
         ringfence.keys_source(relation, columns, 'old'), ringfence.keys_source(relation, columns, 'new'),
-        (SELECT string_agg(format('new.%1$I := old.%1$I;', name), ' ') FROM unnest(columns) AS name));
+        (SELECT string_agg(format('new.%1$I := old.%1$I;', name), ' ') FROM unnest(columns) AS name),
+        CASE WHEN has_soft_delete THEN format(note_hidden, table_number, 'old_resource', 'new_resource') END,
+        CASE WHEN has_soft_delete THEN format(note_hidden, table_number, 'coalesce(old_resource, old_name)', 'coalesce(new_resource, new_name)') END);
 END $$;
 
 -- Makes a table's recorder compare its present columns. Unlike `protect`, it neither locks the table nor outdates the reads of it.
@@ -266,7 +273,7 @@ BEGIN
         WHERE relation = of_relation AND strpos(prosrc, ringfence.comparison_source(of_relation)) = 0
     LOOP
         PERFORM ringfence.create_recorder(of_relation, recorder.number, recorder.family, recorder.columns,
-            recorder.ignore, recorder.independent, recorder.show, recorder.generated);
+            recorder.ignore, recorder.independent, recorder.show, recorder.generated, recorder.soft_delete);
         UPDATE ringfence.protected_tables SET columns_since = clock_timestamp() WHERE number = recorder.number;
     END LOOP;
 END $$;

@@ -32,7 +32,7 @@ BEGIN
                 key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
                 PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, recorder.columns,
-                    recorder.ignore, recorder.independent, recorder.show, recorder.generated);
+                    recorder.ignore, recorder.independent, recorder.show, recorder.generated, recorder.soft_delete);
                 EXECUTE format('DROP FUNCTION IF EXISTS ringfence.find_%1$s, ringfence.lock_%1$s', recorder.number);
                 PERFORM ringfence.create_locker(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
@@ -44,7 +44,7 @@ BEGIN
                     ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
                     ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
                     ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))),
-                    ARRAY(SELECT unnest(recorder.generated) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))));
+                    ARRAY(SELECT unnest(recorder.generated) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))), recorder.soft_delete);
             END IF;
         EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
             RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;

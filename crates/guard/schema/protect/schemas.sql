@@ -8,7 +8,7 @@
 -- `protect` locks a table and outdates every read of it, so this calls it only for those that have changed.
 CREATE FUNCTION ringfence.protect_schema(
     prefix text, parts text[] DEFAULT '{}', exclude text[] DEFAULT '{}', ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}',
-    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}'
+    show text[] DEFAULT '{}', schema text DEFAULT current_schema(), generated text[] DEFAULT '{}', soft_delete text[] DEFAULT '{}'
 ) RETURNS TABLE (table_name text, template text, is_changed boolean) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     tables oid[];
@@ -16,12 +16,12 @@ DECLARE
     scripts text[];
     wanted record;
 BEGIN
-    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated) > 0 OR prefix !~ '^[^{}]+$' THEN
+    IF num_nulls(prefix, parts, exclude, ignore, independent, show, schema, generated, soft_delete) > 0 OR prefix !~ '^[^{}]+$' THEN
         RAISE 'cannot protect the schema %: an argument is null, or the prefix is invalid; use a prefix such as shop', schema USING ERRCODE = 'RF400';
     END IF;
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     tables := ringfence.tables_in(schema, exclude);
-    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated), ringfence.check_own_keys(tables, parts);
+    PERFORM ringfence.check_columns(tables, parts || ignore || independent || show || generated || soft_delete), ringfence.check_own_keys(tables, parts);
     PERFORM ringfence.exclude(oid) FROM pg_class
     WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = schema) AND relname = ANY (exclude) AND relkind IN ('r', 'p');
 
@@ -36,12 +36,14 @@ BEGIN
     FOR wanted IN
         SELECT relation::regclass, ringfence.template_of(relation, prefix, parts, tables) AS template, ringfence.listed_columns(relation, ignore) AS ignore,
             ringfence.listed_columns(relation, independent) AS independent, ringfence.listed_columns(relation, show) AS show,
-            ringfence.listed_columns(relation, generated) AS generated
+            ringfence.listed_columns(relation, generated) AS generated, ringfence.listed_columns(relation, soft_delete) AS soft_delete
         FROM unnest(tables) AS relation
     LOOP
         PERFORM ringfence.reject_table_of_secrets(wanted.relation, ringfence.template_columns(wanted.template));
         BEGIN
-            IF ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated) THEN
+            IF ringfence.is_protected_as(wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated,
+                wanted.soft_delete)
+            THEN
                 PERFORM ringfence.refresh_columns(wanted.relation);
                 CONTINUE;
             END IF;
@@ -51,8 +53,8 @@ BEGIN
             RAISE '%, or list the table in exclude', SQLERRM USING ERRCODE = 'RF400';
         END;
         changed := changed || wanted.relation::text;
-        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L)',
-            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated);
+        scripts := scripts || format('SELECT ringfence.protect(%L, %L, %L, %L, %L, %L, %L)',
+            wanted.relation, wanted.template, wanted.ignore, wanted.independent, wanted.show, wanted.generated, wanted.soft_delete);
     END LOOP;
 
     -- All calls are one try, so the tables that are already locked are released while a busy one is awaited. A cascade is a gap only
@@ -197,8 +199,10 @@ $$;
 
 -- Returns whether a call of `protect` with these arguments would change nothing that `refresh_columns` cannot.
 -- Fails if `protect` would reject the key.
-CREATE FUNCTION ringfence.is_protected_as(of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[])
-RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE FUNCTION ringfence.is_protected_as(
+    of_relation regclass, of_template text, of_ignore text[], of_independent text[], of_show text[], of_generated text[],
+    of_soft_delete text[] DEFAULT '{}'
+) RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     columns text[] := ringfence.template_columns(of_template);
     known ringfence.protected_tables;
@@ -215,7 +219,7 @@ BEGIN
     -- The sources depend on the arguments, and on the table's keys, their types and their indexes.
     RETURN EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.record_' || known.number)
             AND ringfence.without_names(prosrc) = ringfence.without_names(
-                ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated))
+                ringfence.recorder_source(of_relation, known.number, known.family, columns, of_ignore, of_independent, of_show, of_generated, of_soft_delete))
             AND (pg_has_role(proowner, 'USAGE') OR strpos(prosrc, ringfence.comparison_source(of_relation)) > 0))
         AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('ringfence.find_' || known.number)
             AND prosrc = ringfence.finder_source(of_relation, known.family, columns) AND has_table_privilege(proowner, of_relation, 'SELECT'));

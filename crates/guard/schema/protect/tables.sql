@@ -6,10 +6,10 @@
 -- Makes every change to a table advance the version of the resource that `template` names, such as `note/{id}`. An update of only the
 -- columns in `ignore` does not count. One of only the columns in `independent` does, but a write that checks read positions can disregard it.
 -- A summary has the values of only the columns in `show`, and names a row by the first. An approval does not bind those in `generated`.
--- A second call replaces the first, and advances all versions of the family.
+-- Setting a column in `soft_delete` counts as a deletion. A second call replaces the first, and advances all versions of the family.
 CREATE FUNCTION ringfence.protect(
     relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}',
-    generated text[] DEFAULT '{}'
+    generated text[] DEFAULT '{}', soft_delete text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
@@ -19,6 +19,7 @@ DECLARE
     table_number integer;
 BEGIN
     PERFORM ringfence.check_protectable(relation, template, ignore, independent, show, generated);
+    PERFORM ringfence.check_soft_delete(relation, soft_delete, columns || ignore || independent);
     PERFORM ringfence.reject_secret_key(relation, columns);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
@@ -66,7 +67,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, columns, ignore, independent, show, generated, soft_delete);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_locker(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);

@@ -48,7 +48,8 @@ BEGIN
                 ELSE false END,
             bool_or(sets_independent))::ringfence.written_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
-        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation <> 'RULES' GROUP BY resource, family);
+        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL AND operation NOT IN ('RULES', 'HIDDEN', 'UNHIDDEN')
+        GROUP BY resource, family);
     IF has_added THEN
         PERFORM ringfence.set_state('write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text)
         FROM unnest(written) WHERE is_new HAVING count(*) > 0;

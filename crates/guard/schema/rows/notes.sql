@@ -9,7 +9,7 @@ CREATE UNLOGGED TABLE ringfence.unchecked_changes (
     -- Null if a key column is null, or if the change affects the whole table.
     resource text COLLATE "C",
     -- The trigger's operation, `UNCHANGED` for an update that has changed nothing, or `ALTERED` if the trigger could not read the key.
-    -- `RULES` is from `note_for_rules`.
+    -- `RULES` is from `note_for_rules`, and `HIDDEN` and `UNHIDDEN` are from `note_hidden_row`.
     operation text NOT NULL,
     -- 1 if the resource has gained the row, and -1 if it has lost it.
     added_rows integer NOT NULL,

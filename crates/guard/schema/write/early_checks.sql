@@ -98,7 +98,8 @@ BEGIN
                 ELSE NOT ringfence.has_old_rows(resource, array_agg(table_number) FILTER (WHERE removes_old_row)) END,
             bool_or(sets_independent))::ringfence.noted_resource
         FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
-        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL AND operation <> 'RULES'
+        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
+            AND operation NOT IN ('RULES', 'HIDDEN', 'UNHIDDEN')
         GROUP BY resource, family ORDER BY resource);
 END $$;
 

@@ -172,6 +172,19 @@ BEGIN
     END IF;
 END $$;
 
+-- Notes for the rules that a soft delete has hidden a row, or with -1, that a hidden row is restored or gone. This also ends a plain write.
+CREATE FUNCTION ringfence.note_hidden_row(table_number integer, old_resource text, new_resource text, hidden_rows integer) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF hidden_rows = 0 OR NOT ringfence.has_rules() THEN
+        RETURN;
+    ELSIF hidden_rows > 0 THEN
+        PERFORM ringfence.record_change(table_number, 'HIDDEN', new_resource, 0, is_only_noted => true);
+    ELSE
+        PERFORM ringfence.record_change(table_number, 'UNHIDDEN', old_resource, 0, is_only_noted => true);
+    END IF;
+END $$;
+
 -- Adds the items of a further row to the record of the write's subject.
 CREATE FUNCTION ringfence.add_subject_items(subject text, items text[]) RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$

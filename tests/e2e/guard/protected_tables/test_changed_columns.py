@@ -3,6 +3,7 @@
 import json
 from datetime import datetime
 
+import psycopg
 import pytest
 from psycopg import sql
 
@@ -219,3 +220,25 @@ def test_edits_from_before_a_restore_are_not_listed(agent, person):
     by(person, "bob", EDIT)
     [changes] = write(agent, checked(seen), EDIT)["changes"]
     assert [each["actor"] for each in changes["edits"]] == ["bob"]
+
+
+def test_edits_of_lists_people_and_agents_and_keeps_the_newest_change_of_each_column(agent, person):
+    def edits():
+        columns = "coalesce(run, actor), columns, inserted, deleted"
+        query = f"SELECT {columns} FROM ringfence.edits_of('product/1') WHERE NOT is_whole_table"
+        return person.execute(query).fetchall()
+
+    by(person, "ann", EDIT)
+    by(person, "bob", EDIT + "DELETE FROM stock WHERE id = 1")
+    by(person, "other", EDIT.replace("id = 1", "id = 2"))
+    attempt = read(agent)
+    attempt["grant"]["sub"] = "run_other"
+    assert write(agent, attempt, SALE)["outcome"] == OK
+
+    newest = [("run_other", ["products.quantity"], None, None), ("bob", ["products.price"], None, ["stock"])]
+    assert edits() == [*newest, ("ann", ["products.price"], None, None)]
+    person.execute("""SELECT ringfence.merge_records(array_agg(ctid)) FROM ringfence.changes
+        WHERE resource = 'product/1'""")
+    assert edits() == newest
+    with pytest.raises(psycopg.DatabaseError, match="no protected table"):
+        person.execute("SELECT ringfence.edits_of('prodcut/1')")

@@ -23,6 +23,7 @@ def protect_models(
     independent: Collection[str] = (),
     show: Sequence[str] = (),
     generated: Collection[str] = (),
+    soft_delete: Collection[str] = (),
 ) -> ProtectedModels:
     """Name a resource for the rows of every table. Call this once, after you have imported the models.
 
@@ -45,6 +46,7 @@ def protect_models(
             its rows. The agent and its whole tenant can read a summary.
         generated: The columns that get a new value in each run of a handler, such as `"orders.code"`,
             besides a primary key whose default is a function. An approval does not bind their values.
+        soft_delete: The timestamps and booleans that mark a row as deleted, such as `"orders.deleted_at"`.
 
     Raises:
         ConfigurationError: A table's parent is not known. The error has the candidates for `parts`.
@@ -53,7 +55,18 @@ def protect_models(
     if not isinstance(metadata, MetaData):
         raise ConfigurationError(f"{base!r} has no tables; pass the base class of the models")
     models = ProtectedModels(
-        Resources(metadata, prefix, exclude, resources or {}, parts, ignore, independent, show, generated)
+        Resources(
+            metadata,
+            prefix,
+            exclude,
+            resources or {},
+            parts,
+            ignore,
+            independent,
+            show,
+            generated,
+            soft_delete,
+        )
     )
 
     def protect(_: MetaData, connection: Connection, **__: object) -> None:

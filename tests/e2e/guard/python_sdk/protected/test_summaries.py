@@ -15,7 +15,7 @@ from ringfence.guard import fastapi as on_fastapi
 from ringfence.guard import flask as on_flask
 from ringfence.guard.sqlalchemy import protect_models
 from ringfence.testing import local_grants
-from sqlalchemy import Column, Integer, MetaData, NullPool, Table, Text, create_engine
+from sqlalchemy import Boolean, Column, Integer, MetaData, NullPool, Table, Text, create_engine
 from sqlalchemy.orm import Session
 
 from guard.protected_tables.test_shown_columns import SCHEMA_0_1_7
@@ -265,6 +265,14 @@ def test_sqlalchemy_lists_a_key_that_it_draws_as_generated(dsn, postgres):
     protect_models(tables, prefix="food", generated=["orders.code"])
     tables.create_all(create_engine(url_of(dsn), poolclass=NullPool))
     assert postgres.sql(dsn, "SELECT generated FROM ringfence.installed_recorders()") == "{code,id}"
+
+
+def test_sqlalchemy_names_the_column_of_a_soft_delete(dsn, postgres):
+    tables = MetaData()
+    Table("orders", tables, Column("id", Text, primary_key=True), Column("gone", Boolean))
+    protect_models(tables, prefix="food", soft_delete=["orders.gone"])
+    tables.create_all(create_engine(url_of(dsn), poolclass=NullPool))
+    assert postgres.sql(dsn, "SELECT soft_delete FROM ringfence.installed_recorders()") == "{gone}"
 
 
 def test_a_command_gets_no_third_approval_after_a_column_has_failed_twice(note, grants):

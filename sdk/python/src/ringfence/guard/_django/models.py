@@ -44,6 +44,7 @@ def protect_models(
     independent: Collection[str] = (),
     show: Sequence[str] = (),
     generated: Collection[str] = (),
+    soft_delete: Collection[str] = (),
     using: str = DEFAULT_DB_ALIAS,
 ) -> None:
     """Make every `migrate` protect the tables of all models. Call this once, in an `AppConfig.ready`.
@@ -64,10 +65,13 @@ def protect_models(
             its rows. The agent and its whole tenant can read a summary.
         generated: The fields that get a new value in each run of a handler, such as `"shop.Order.code"`,
             besides a primary key whose default is a function. An approval does not bind their values.
+        soft_delete: The timestamps and booleans that mark a row as deleted, as `"shop.Order.deleted_at"`.
         using: The database.
     """
     connection_of(using)
-    declared = Resources(using, exclude, resources or {}, parts, ignore, independent, show, generated)
+    declared = Resources(
+        using, exclude, resources or {}, parts, ignore, independent, show, generated, soft_delete
+    )
     if vars(_declared.setdefault(using, declared)) != vars(declared):
         raise ConfigurationError("`protect_models` was already called with other arguments; merge the calls")
 
@@ -184,6 +188,7 @@ def _declarations(using: str) -> list[Declaration]:
             resources.independent_columns(model),
             resources.shown_columns(model),
             resources.generated_columns(model),
+            resources.soft_delete_columns(model),
         )
         for model, naming in resources.namings.items()
     ]

@@ -32,6 +32,7 @@ class Resources:
         independent: Collection[str],
         show: Sequence[str],
         generated: Collection[str],
+        soft_delete: Collection[str],
     ) -> None:
         excluded = {model for label in listed("exclude", exclude) for model in _excluded_by(label)}
         models = [
@@ -49,6 +50,7 @@ class Resources:
         self._independent = self._fields("independent", independent)
         self._shown = self._fields("show", show)
         self._generated = self._fields("generated", generated)
+        self._soft_delete = self._fields("soft_delete", soft_delete)
         self.namings = {model: self._naming(model, ()) for model in self._models}
 
         owners: dict[str, type[Model]] = {}
@@ -75,6 +77,9 @@ class Resources:
         key: Any = model._meta.pk
         drawn = {key.column} if callable(key.default) and key.has_default() and not key.is_relation else set()
         return drawn | {field.column for field in self._generated if field.model is model}
+
+    def soft_delete_columns(self, model: type[Model]) -> set[str]:
+        return {field.column for field in self._soft_delete if field.model is model}
 
     def ignored_columns(self, model: type[Model]) -> set[str]:
         # Every save sets these, so they would turn each independent change into an ordinary one.

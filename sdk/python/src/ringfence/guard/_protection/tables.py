@@ -18,13 +18,13 @@ _DESCRIBE = "SELECT ringfence.describe_tables(CAST(%s AS text[]))::text"
 _KEEP = """
     SELECT ringfence.keep_protection(
         CAST(%s AS text)::regclass, %s,
-        CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
+        CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
 _UNPROTECT = "SELECT ringfence.unprotect(CAST(%s AS text))::text"
 _EXCLUDE = "SELECT ringfence.exclude(CAST(%s AS text)::regclass)::text"
 _PROTECT = """
     SELECT ringfence.protect(
         CAST(%s AS text)::regclass, %s,
-        CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
+        CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]), CAST(%s AS text[]))"""
 
 
 class Declaration(NamedTuple):
@@ -38,6 +38,7 @@ class Declaration(NamedTuple):
     show: list[str]
     """The shown columns, of which the first names a row."""
     generated: set[str]
+    soft_delete: set[str]
 
 
 class Protection(NamedTuple):
@@ -46,6 +47,7 @@ class Protection(NamedTuple):
     independent: list[str]
     show: list[str]
     generated: list[str]
+    soft_delete: list[str]
 
 
 class Table(NamedTuple):
@@ -68,18 +70,18 @@ def read_tables(query: Query, declarations: Sequence[Declaration]) -> Iterator[T
         if (present := set(found["columns"])).issuperset(each.naming.key):
             ignore, independent = sorted(present & each.ignore), sorted(present & each.independent)
             show = [column for column in dict.fromkeys(each.show) if column in present]
-            generated = sorted(present & each.generated)
-            wanted = Protection(each.naming.template, ignore, independent, show, generated)
+            generated, soft_delete = sorted(present & each.generated), sorted(present & each.soft_delete)
+            wanted = Protection(each.naming.template, ignore, independent, show, generated, soft_delete)
             yield Table(each.label, each.name, wanted, _installed(found["installed"]), found["entries"])
 
 
 def _installed(options: Json | None) -> Protection | None:
     if not options:
         return None
-    ignore, independent, generated = (
-        sorted(options[name]) for name in ("ignore", "independent", "generated")
+    ignore, independent, generated, soft_delete = (
+        sorted(options[name]) for name in ("ignore", "independent", "generated", "soft_delete")
     )
-    return Protection(options["template"], ignore, independent, options["show"], generated)
+    return Protection(options["template"], ignore, independent, options["show"], generated, soft_delete)
 
 
 def require_triggers(query: Query, declarations: Sequence[Declaration], remedy: str) -> list[Table]:

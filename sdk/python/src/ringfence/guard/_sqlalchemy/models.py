@@ -85,6 +85,7 @@ class ProtectedModels:
             resources.independent_columns(table),
             resources.shown_columns(table),
             resources.generated_columns(table),
+            resources.soft_delete_columns(table),
         )
 
     def _translated(self, query: Query, schemas: Mapping[str | None, str]) -> Iterator[Declaration]:

@@ -32,6 +32,7 @@ class Resources:
         independent: Collection[str],
         show: Sequence[str],
         generated: Collection[str],
+        soft_delete: Collection[str],
     ) -> None:
         if not is_resource_id(prefix):
             raise ConfigurationError(f"invalid prefix={prefix!r}; use the application's name, such as `shop`")
@@ -51,6 +52,7 @@ class Resources:
         self._independent = self._columns("independent", independent)
         self._shown = self._columns("show", show)
         self._generated = self._columns("generated", generated)
+        self._soft_delete = self._columns("soft_delete", soft_delete)
 
         self._require_parents()
         self.namings = {table: self._naming(table, ()) for table in self._tables.values()}
@@ -72,6 +74,9 @@ class Resources:
         # The first columns of a composite key name something that exists, such as a tenant.
         drawn = {key.name for key in list(table.primary_key)[-1:] if _has_drawn_value(key)}
         return drawn | {column.name for column in self._generated if column.table is table}
+
+    def soft_delete_columns(self, table: Table) -> set[str]:
+        return {column.name for column in self._soft_delete if column.table is table}
 
     def ignored_columns(self, table: Table) -> set[str]:
         # Every update sets these, so they would turn each independent change into an ordinary one.

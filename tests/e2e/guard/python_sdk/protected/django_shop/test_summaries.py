@@ -62,6 +62,12 @@ class Summaries(SimpleTestCase):
             assert not outdated_by_migrate()
         assert columns() == [{"name": "price", "old": "10", "new": "9"}]
 
+    def test_the_field_of_a_soft_delete_is_part_of_the_protection(self):
+        self.addCleanup(outdated_by_migrate)
+        with declaring(soft_delete=["shop.Novel.withdrawn_at"]):
+            assert outdated_by_migrate() == {"shop/product/{}"}
+            assert not outdated_by_migrate()
+
     def test_listed_fields_and_a_key_that_django_draws_are_generated(self):
         self.addCleanup(outdated_by_migrate)
         drawn_key = mock.patch.object(Product._meta.pk, "default", lambda: 1)

@@ -18,7 +18,7 @@ class Book(Product):
 
 
 class Novel(Book):
-    pass
+    withdrawn_at = models.DateTimeField(null=True)
 
 
 class Bargain(Product):
