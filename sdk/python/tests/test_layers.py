@@ -27,7 +27,7 @@ LAYERS = [
     "guard._protection",
     "guard._guard",
     "guard._web",
-    "guard._asgi guard._django guard._flask guard._sqlalchemy",
+    "guard._asgi guard._django guard._flask guard._protocols guard._sqlalchemy",
     "guard._fastapi",
     "agents._common",
     "agents._conversation",

@@ -9,6 +9,7 @@ from ._common.rejection import Rejection
 from ._database.migrations import migrate
 from ._guard import Guard
 from ._route.claim import Claim, ExternalEffect, UnknownEffect
+from ._route.operations import Operations
 from ._route.route import DISCOVERY_PATH, Route
 from ._write.recovery import Reseeded
 from ._write.write import Write
@@ -18,6 +19,7 @@ __all__ = [
     "Claim",
     "ExternalEffect",
     "Guard",
+    "Operations",
     "Rejection",
     "Request",
     "Reseeded",

@@ -18,7 +18,7 @@ from typing_extensions import Unpack
 
 from ..errors import ConfigurationError
 from ._common import messages
-from ._common.messages import Response
+from ._common.messages import Request, Response
 from ._common.rejection import Rejection
 from ._database.connection import Connection, open_with_timeout
 from ._database.coroutines import run_blocking
@@ -49,12 +49,14 @@ from ._protection.caching import limit_caching
 from ._protection.etags import TaggedRead, is_agents_read
 from ._protection.positions import require_arrival
 from ._route import siblings
+from ._route.operations import Operations
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS
 from ._web.discovery import discovery_document
+from ._web.endpoints import MAX_BODY_BYTES, OperationEndpoint, for_retry
 from ._web.people import counting_commits, serve_effect
 from ._web.screening import require_screened
-from ._web.startup import Endpoint, answer_lookup, checking
+from ._web.startup import Endpoint, answer_lookup, checking, served_by
 from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._write.write import Write
 
@@ -63,6 +65,7 @@ __all__ = [
     "PrimaryRouter",
     "connect",
     "discovery",
+    "endpoint",
     "etag",
     "guard_router",
     "guarded",
@@ -139,21 +142,12 @@ def guarded(
             route_reads(is_agents=True)
             hide_version(native, endpoint)
 
-            def call(write: Write) -> Response:
-                # An external effect is declared to act outside the guard's database.
-                is_checked = route.protected and not route.effect
-                with checking_other_databases(using) if is_checked else nullcontext():
-                    return from_native(native, run(write))
-
-            db, request = Django(using), read_request(native, params, route.form)
-            request.account, request.render_error = account, functools.partial(render_error, native)
-            request.declared.handler = endpoint.name
-            require_checkable(db, route, request)
+            request = read_request(native, params, route.form)
+            request.account, request.declared.handler = account, endpoint.name
             if native.resolver_match:  # A test can call the view without any middleware.
-                request.declared.is_shared = _is_shared(native, route)
                 require_screened(guard, request, screening_of(native))
                 require_arrival(route, request.headers, environment_of(native))
-            return to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
+            return to_native(_write(endpoint, route, request, lambda write: from_native(native, run(write))))
 
         def view(*args: Any, **params: Any) -> Any:
             response = execute(args, params)
@@ -186,6 +180,85 @@ def guarded(
         return wrapper  # type: ignore[no-any-return]
 
     return decorate
+
+
+def _write(declared: Endpoint, route: Route, request: Request, run: Callable[[Write], Response]) -> Response:
+    def call(write: Write) -> Response:
+        # An external effect is declared to act outside the guard's database.
+        is_checked = route.protected and not route.effect
+        with checking_other_databases(declared.database) if is_checked else nullcontext():
+            return run(write)
+
+    db, native = Django(declared.database), request.native
+    request.render_error = functools.partial(render_error, native)
+    require_checkable(db, route, request)
+    if native.resolver_match:
+        request.declared.is_shared = _is_shared(native, route)
+    return declared.guard.execute(db, route, request, call, commit=not db.in_transaction())
+
+
+def endpoint(
+    guard: Guard,
+    view: Callable[..., Any],
+    operations: Operations,
+    *,
+    prefix: str,
+    using: str = DEFAULT_DB_ALIAS,
+    max_body_bytes: int = MAX_BODY_BYTES,
+) -> Callable[..., Any]:
+    """Return a view that guards `view`, whose requests name their operations, and which may be `async`.
+
+    A write runs on the database `using`. See `ringfence.guard.starlette.endpoint` for the rest.
+    """
+    declared = OperationEndpoint(guard, operations, prefix, view, using, max_body_bytes)
+    support_tests(guard, using)
+    mark_requests()
+    count_durable_blocks()
+
+    def sync_view(native: HttpRequest, **params: Any) -> Any:
+        response = _serve_operation(declared, native, params)
+        return view(native, **params) if response is None else response
+
+    async def async_view(native: HttpRequest, **params: Any) -> Any:
+        response = await sync_to_async(_serve_operation)(declared, native, params)
+        return await view(native, **params) if response is None else response
+
+    wrapper: Callable[..., Any] = async_view if iscoroutinefunction(view) else sync_view
+    functools.update_wrapper(wrapper, view)
+    # The guard would otherwise look for its declaration on the methods of the view's class.
+    for name in ("view_class", "cls", "actions"):
+        vars(wrapper).pop(name, None)
+    vars(wrapper)[METHODS] = WRITE_METHODS
+    declared.attach(wrapper)
+    return wrapper
+
+
+def _serve_operation(
+    declared: OperationEndpoint, native: HttpRequest, params: dict[str, Any]
+) -> HttpResponse | None:
+    """Respond, or return `None` if the caller is to run the view."""
+    is_agents, account = declared.caller(native, screening_of(native))
+    if not is_agents:
+        return None
+
+    route_reads(is_agents=True)
+    request = read_request(native, params, form=False)
+    request.account = account
+    try:
+        route = declared.admit(request, screening_of(native), environment_of(native))
+    except Rejection as rejection:
+        return problem_response(rejection)
+    if not route:
+        return None
+    if refusal := naming_rejection(declared.database):
+        return problem_response(refusal)
+
+    view = async_to_sync(declared.handler) if iscoroutinefunction(declared.handler) else declared.handler
+
+    def run(_: Write) -> Response:
+        return run_blocking(declared.handle(lambda: from_native(native, view(native, **params))))
+
+    return to_native(for_retry(request, _write(declared, route, request, run)))
 
 
 def _serve_persons_effect(
@@ -406,7 +479,7 @@ def _is_shared(request: HttpRequest, route: Route) -> bool | None:
     resolver = get_resolver(getattr(request, "urlconf", None))
 
     def served() -> Iterator[siblings.Served]:
-        return ((method, path, endpoint.route) for method, path, endpoint, _ in endpoints(resolver, "/"))
+        return served_by(each[:3] for each in endpoints(resolver, "/"))
 
     return siblings.is_shared(resolver, len(resolver.url_patterns), served, route)
 

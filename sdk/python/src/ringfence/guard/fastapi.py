@@ -1,7 +1,7 @@
 """Guards FastAPI path operations."""
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 import fastapi
@@ -12,7 +12,7 @@ from typing_extensions import Unpack
 
 from ..errors import ConfigurationError
 from ._asgi import app as asgi
-from ._asgi.screening import ScreeningMiddleware
+from ._asgi.endpoints import EndpointRoute
 from ._common.messages import problem_response
 from ._common.rejection import Json, Rejection
 from ._fastapi import database as fastapi_database
@@ -23,13 +23,15 @@ from ._fastapi.routers import Routers, require_consistent, require_protected
 from ._fastapi.routing import flatten
 from ._guard import Guard
 from ._protection.etags import etag
+from ._route.operations import Operations
 from ._route.route import Route, RouteOptions
+from ._web.endpoints import MAX_BODY_BYTES
 from ._web.startup import Endpoint
 
 if TYPE_CHECKING:
     from .sqlalchemy import ProtectedModels
 
-__all__ = ["etag", "guard_router", "guarded", "install"]
+__all__ = ["endpoint", "etag", "guard_router", "guarded", "install"]
 
 _VALIDATION_CODES = {"json_invalid": "malformed_json", "extra_forbidden": "unknown_field"}
 
@@ -96,8 +98,30 @@ def guard_router(
 
     for app in routers:
         if isinstance(app, fastapi.FastAPI):
-            _extend_lifespan(app, guard.lifespan)
+            asgi.extend_lifespan(app, guard.lifespan)
             install(app)
+
+
+def endpoint(
+    guard: Guard,
+    app: fastapi.FastAPI,
+    path: str,
+    operations: Operations,
+    *,
+    prefix: str,
+    database: Any,
+    max_body_bytes: int = MAX_BODY_BYTES,
+) -> None:
+    """Guard a path whose requests name their operations, as `ringfence.guard.starlette.endpoint` does.
+
+    The path's dependencies run inside a write, after `agent`. So `agent` must authenticate the request.
+    """
+    route = EndpointRoute(
+        guard, app, path, operations, flatten, prefix=prefix, database=database, max_body_bytes=max_body_bytes
+    )
+    app.router.routes.insert(0, route)
+    asgi.extend_lifespan(app, guard.lifespan)
+    install(app)
 
 
 def install(app: fastapi.FastAPI) -> None:
@@ -106,11 +130,10 @@ def install(app: fastapi.FastAPI) -> None:
     When the application starts, it then checks the database of each guarded route. The validation errors of
     guarded routes get ringfence's error codes, unless the application has its own handler for them.
     """
-    middleware: list[object] = [each.cls for each in app.user_middleware]
-    if ScreeningMiddleware in middleware:
+    if asgi.is_installed(app):
         return
 
-    _extend_lifespan(app, _checking_routers)
+    asgi.extend_lifespan(app, _checking_routers)
     asgi.install(app, flatten, _check, lookup_account, screen_after_dependencies)
     plain_openapi = app.openapi
 
@@ -118,6 +141,8 @@ def install(app: fastapi.FastAPI) -> None:
         document = plain_openapi()
         for declared in asgi.describe(app, flatten)["routes"]:
             method, path = declared.pop("method"), declared.pop("path")
+            if "operation" in declared or "action" not in declared:
+                continue  # OpenAPI cannot describe the operations of an endpoint.
             if operation := document["paths"].get(path.replace("{*", "{"), {}).get(method.lower()):
                 operation["x-ringfence"] = declared
         return document
@@ -125,18 +150,6 @@ def install(app: fastapi.FastAPI) -> None:
     app.openapi = openapi  # type: ignore[method-assign]
     if app.exception_handlers[RequestValidationError] is request_validation_exception_handler:
         app.add_exception_handler(RequestValidationError, _invalid)
-
-
-def _extend_lifespan(app: fastapi.FastAPI, inner: Callable[[Any], AbstractAsyncContextManager[None]]) -> None:
-    """Enter `inner` after the application's own lifespan, which may migrate the database."""
-    plain_lifespan = app.router.lifespan_context
-
-    @asynccontextmanager
-    async def lifespan(owner: Any) -> AsyncIterator[Any]:
-        async with plain_lifespan(owner) as state, inner(app):
-            yield state
-
-    app.router.lifespan_context = lifespan
 
 
 @asynccontextmanager

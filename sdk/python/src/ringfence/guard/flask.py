@@ -30,6 +30,7 @@ from ._common.messages import (
 from ._common.rejection import Json, Rejection
 from ._database.coroutines import run_blocking
 from ._database.drivers import is_scoped_session, outage_response
+from ._database.loans import lender_of, require_database, source_of
 from ._database.marks import in_request, request_mark
 from ._database.request_state import tracking_request
 from ._flask.restful import represent
@@ -39,9 +40,11 @@ from ._protection.etags import etag, is_agents_read, read_of
 from ._protection.positions import ARRIVAL, arrive, require_arrival
 from ._route import siblings
 from ._route.headers import watching
+from ._route.operations import Operations
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS, handlers_own, is_read, wants_position
 from ._web.discovery import ReadRoute, discovery_document
+from ._web.endpoints import MAX_BODY_BYTES, OperationEndpoint, for_retry
 from ._web.people import counting_commits, serve_effect
 from ._web.screening import (
     SCREENING,
@@ -52,12 +55,12 @@ from ._web.screening import (
     refuser_among,
     require_screened,
 )
-from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of
+from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of, served_by
 from ._web.streams import marked_chunks
 from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._write.write import Write
 
-__all__ = ["etag", "guarded", "install"]
+__all__ = ["endpoint", "etag", "guarded", "install"]
 
 _UNWRAPPED = "x_ringfence_unwrapped"
 _MATCHED = "ringfence.view_args"
@@ -119,6 +122,61 @@ def guarded(
         return view
 
     return decorate
+
+
+def endpoint(
+    guard: Guard,
+    view: Callable[..., Any],
+    operations: Operations,
+    *,
+    prefix: str,
+    database: Any,
+    max_body_bytes: int = MAX_BODY_BYTES,
+) -> Callable[..., Any]:
+    """Return a view that guards `view`, whose requests name their operations. Then call `install`.
+
+    `database` is a scoped session, an engine, a pool, or a function without parameters that returns one of
+    the last two or the request's own connection. See `ringfence.guard.starlette.endpoint` for the rest.
+    """
+    require_database(database)
+    declared = OperationEndpoint(guard, operations, prefix, view, database, max_body_bytes)
+
+    @functools.wraps(view)
+    def guarded_view(**params: Any) -> Any:
+        native, run = flask.request, functools.partial(flask.current_app.ensure_sync(view), **params)
+        is_agents, account = declared.caller(native, native.environ.get(SCREENING))
+        if not is_agents:
+            return run()
+
+        try:
+            declared.require_size(native.content_length or 0)
+            request = _read_request(False, account)
+            route = declared.admit(request, native.environ.get(SCREENING), native.environ)
+        except Rejection as rejection:
+            return _to_native(problem_response(rejection))
+        return _to_native(_serve_operation(declared, route, request, run)) if route else run()
+
+    # The guard would otherwise look for its declaration on the methods of that class.
+    vars(guarded_view).pop("view_class", None)
+    declared.attach(guarded_view)
+    return guarded_view
+
+
+def _serve_operation(
+    declared: OperationEndpoint, route: Route, request: Request, run: Callable[[], Any]
+) -> Response:
+    request.declared.is_shared = _is_shared(route)
+    request.declared.watch_headers = functools.partial(watching, request.native, "environ")
+    lender = lender_of(source_of(declared.database))
+
+    def call(write: Write) -> Response:
+        return run_blocking(declared.handle(lambda: _from_native(run()), lender.lend(write.db)))
+
+    try:
+        with lender.connect() as db:
+            return for_retry(request, declared.guard.execute(db, route, request, call))
+    except Exception as error:
+        return outage_response(error)
 
 
 def _serve_person(endpoint: Endpoint, run: Callable[[], Any], convert: Callable[[Any], Response]) -> Any:
@@ -343,7 +401,8 @@ def _take_position(app: flask.Flask, **_: object) -> None:
     endpoint, read = endpoint_of(view), read_of(view)
     direct = read.direct(request.view_args or {}, request.query_string) if read else None
 
-    arrival = arrive(readers, request.method, request.headers, endpoint.route if endpoint else None, direct)
+    route = endpoint.fixed_route if endpoint else None
+    arrival = arrive(readers, request.method, request.headers, route, direct)
     request.environ[ARRIVAL] = arrival
     if arrival.rejection:
         flask.abort(_to_native(problem_response(arrival.rejection)))
@@ -367,6 +426,9 @@ def _guards_with_positions(app: flask.Flask) -> Iterator[Guard]:
 
 def _open(endpoint: Endpoint) -> AbstractContextManager[Any]:
     database = endpoint.database
+    if not endpoint.fixed_route:
+        opened: AbstractContextManager[Any] = lender_of(source_of(database)).connect()
+        return opened
     if not callable(database):
         raise ConfigurationError(
             "`database` is not callable; pass `db.session`, `pool.connection` or a `sessionmaker`"
@@ -434,7 +496,7 @@ def _is_shared(route: Route) -> bool | None:
     app = flask.current_app
 
     def served() -> Iterator[siblings.Served]:
-        return ((method, _template(rule), endpoint.route) for method, rule, endpoint in _endpoints(app))
+        return served_by((method, _template(rule), each) for method, rule, each in _endpoints(app))
 
     # Flask accepts no new route after its first request.
     return siblings.is_shared(app.url_map, 0, served, route)

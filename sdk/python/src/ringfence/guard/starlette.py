@@ -8,26 +8,67 @@ from typing import Any
 
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
+from starlette.types import ASGIApp
 from typing_extensions import Unpack
 
 from ._asgi import app as asgi
+from ._asgi.endpoints import EndpointRoute, around
 from ._common.messages import Request, Response
 from ._guard import Guard
 from ._protection.etags import etag
 from ._protection.positions import require_arrival
+from ._route.operations import Operations
 from ._route.route import Route, RouteOptions
 from ._route.sharing import handlers_own
+from ._web.endpoints import MAX_BODY_BYTES
 from ._web.people import counting_commits, serve_effect
 from ._web.screening import SCREENING, require_screened
 from ._web.startup import Endpoint
 from ._write.write import Write
 
-__all__ = ["etag", "guarded", "install"]
+__all__ = ["endpoint", "etag", "guarded", "install"]
 
 
 def install(app: Starlette) -> None:
     """Serve lookups and discovery, respond to a `Rejection`, and check the set-up and undeclared routes."""
-    asgi.install(app, list, asgi.check_factory)
+    if not asgi.is_installed(app):
+        asgi.install(app, list, asgi.check_factory)
+
+
+def endpoint(
+    guard: Guard,
+    app: ASGIApp,
+    path: str,
+    operations: Operations,
+    *,
+    prefix: str,
+    database: Any,
+    max_body_bytes: int = MAX_BODY_BYTES,
+) -> ASGIApp:
+    """Guard a path whose requests name their operations, and return the application to serve.
+
+    The application's own route or mounted application serves the path. People's requests pass untouched. This
+    calls `install`, and makes the lifespan of a Starlette application start the guard.
+
+    Args:
+        guard: The guard.
+        app: A Starlette application, which is changed, or any other ASGI application, which is wrapped.
+        path: The whole path, such as `/mcp`.
+        operations: The result of `graphql`, `json_rpc` or `mcp`, or your own `Operations`.
+        prefix: The application's name. A write without a `resource` has `PREFIX/@NAME`.
+        database: The handlers' SQLAlchemy engine or psycopg pool, which then gives them the write's
+            connection, one at a time. Or a function that takes the request, and returns that engine or
+            pool, or the request's own connection or session.
+        max_body_bytes: The limit of an agent's request.
+    """
+    owner, served = (app, app) if isinstance(app, Starlette) else around(app)
+    route = EndpointRoute(
+        guard, owner, path, operations, list, prefix=prefix, database=database, max_body_bytes=max_body_bytes
+    )
+    owner.router.routes.insert(0, route)
+    asgi.extend_lifespan(owner, guard.lifespan)
+    install(owner)
+    return served
 
 
 def guarded(
@@ -75,7 +116,7 @@ def guarded(
 
             request = await asgi.read_request(args[-1], route.form)
             request.account, request.declared.handler = account, declared.name
-            request.declared.is_shared = asgi.is_shared(args[-1].scope, list, declared)
+            request.declared.is_shared = asgi.is_shared(args[-1].scope, list, route)
             require_screened(guard, request, args[-1].scope.get(SCREENING))
             require_arrival(route, request.headers, args[-1].scope)
             if inspect.iscoroutinefunction(handler):

@@ -5,7 +5,7 @@ import inspect
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Any
 
 from anyio import from_thread
@@ -36,6 +36,7 @@ from .._common.messages import (
 from .._common.rejection import Json, Rejection
 from .._database.coroutines import resolved
 from .._database.drivers import outage_response
+from .._database.loans import lender_of
 from .._database.marks import RequestMark, in_request
 from .._database.request_state import tracking_request
 from .._guard import Guard
@@ -43,10 +44,11 @@ from .._protection.etags import read_of
 from .._route import siblings
 from .._route.headers import watching
 from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
+from .._route.route import Route as Declaration
 from .._route.sharing import READ_METHODS, account_from, is_read
 from .._web.discovery import ReadRoute, describe_routes, discovery_document
 from .._web.screening import SCREENING, explain_failed_read, mark_on_arrival, one_per_guard
-from .._web.startup import Endpoint, checking, endpoint_of
+from .._web.startup import Endpoint, checking, endpoint_of, served_by
 from .etags import tagging
 from .lookups import AccountOf, Flatten, LookupMiddleware
 from .positions import PositionMiddleware
@@ -166,16 +168,16 @@ def endpoints(routes: Any, flatten: Flatten) -> Iterator[tuple[str, str, Endpoin
                 yield method, template, endpoint, route
 
 
-def is_shared(scope: Scope, flatten: Flatten, endpoint: Endpoint) -> bool | None:
-    """Return whether another route of the application has the resource and action of an endpoint."""
+def is_shared(scope: Scope, flatten: Flatten, route: Declaration) -> bool | None:
+    """Return whether another route of the application has the resource and action of this one."""
     routes = getattr(router := scope.get("router"), "routes", None)
     if routes is None:
         return None
 
     def served() -> Iterator[siblings.Served]:
-        return ((method, path, each.route) for method, path, each, _ in endpoints(routes, flatten))
+        return served_by(each[:3] for each in endpoints(routes, flatten))
 
-    return siblings.is_shared(router, len(routes), served, endpoint.route)
+    return siblings.is_shared(router, len(routes), served, route)
 
 
 def _reads(routes: Any, flatten: Flatten) -> Iterator[ReadRoute]:
@@ -235,6 +237,23 @@ def install(
     )
     _note_arrivals(app, flatten)
     _check_at_startup(app, flatten, check)
+
+
+def is_installed(app: Starlette) -> bool:
+    middleware: list[object] = [each.cls for each in app.user_middleware]
+    return ScreeningMiddleware in middleware
+
+
+def extend_lifespan(app: Starlette, inner: Callable[[Any], AbstractAsyncContextManager[None]]) -> None:
+    """Enter `inner` after the application's own lifespan, which may migrate the database."""
+    plain_lifespan = app.router.lifespan_context
+
+    @asynccontextmanager
+    async def lifespan(owner: Any) -> AsyncIterator[Any]:
+        async with plain_lifespan(owner) as state, inner(app):
+            yield state
+
+    app.router.lifespan_context = lifespan
 
 
 def _report_outages(app: ASGIApp) -> ASGIApp:
@@ -372,11 +391,26 @@ async def check_factory(endpoint: Endpoint, route: object, scope: Scope) -> None
         with _context(endpoint.database(), "__enter__", "`async def`") as db:
             endpoint.guard.check(db)
 
+    if not (endpoint.fixed_route or callable(endpoint.database)):
+        return await _check_lender(endpoint)
     if endpoint.route.protected:
         return  # Only a real request has the connection, so the first write checks it.
     if not inspect.iscoroutinefunction(endpoint.handler):
         return await run_in_threadpool(check)
     async with _context(endpoint.database(), "__aenter__", "plain `def`") as db:
+        await endpoint.guard.check_async(db)
+
+
+async def _check_lender(endpoint: Endpoint) -> None:
+    lender = lender_of(endpoint.database)
+
+    def check() -> None:
+        with lender.connect() as db:
+            endpoint.guard.check(db)
+
+    if not lender.is_async:
+        return await run_in_threadpool(check)
+    async with lender.connect() as db:
         await endpoint.guard.check_async(db)
 
 

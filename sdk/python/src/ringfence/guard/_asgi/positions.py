@@ -49,7 +49,7 @@ class PositionMiddleware:
         routed = routed_scope(self._owner.routes, self._flatten, dict(scope))
         view = getattr(routed.get("endpoint"), method.lower(), routed.get("endpoint"))
         endpoint, read = endpoint_of(view), read_of(view)
-        route = endpoint.route if endpoint else None
+        route = endpoint.fixed_route if endpoint else None
         if not needs_position(method, headers, route):
             scope[ARRIVAL] = Arrival()
             return await self._app(scope, receive, send)

@@ -23,6 +23,23 @@ RESOURCE_HEADER = "ringfence-resource"
 POSITION_HEADER = "ringfence-read-position"
 
 
+@dataclass(frozen=True)
+class NamedWrite:
+    """A write to an endpoint, as its owner's function has described it."""
+
+    name: str
+    resource: str
+    selection: Any = None
+    """Further JSON that the fingerprint binds."""
+    has_credential: "Callable[[Response], bool] | None" = None
+    replay: "Callable[[Response], bytes] | None" = None
+    """Returns the body of a replay, given the stored response."""
+
+    def command(self, arguments: Any) -> Json:
+        selection = {} if self.selection is None else {"selection": self.selection}
+        return {"operation": self.name, "arguments": arguments, **selection}
+
+
 @dataclass
 class Declared:
     """The inputs that a framework passes to a handler or its dependencies."""
@@ -50,6 +67,8 @@ class Declared:
     """Whether another route has the same resource and action. `None` if the routes are not known."""
     handler: str | None = None
     """The name of the handler, which tells such routes apart."""
+    write: NamedWrite | None = None
+    """The operation, if the request has gone to an endpoint."""
 
 
 @dataclass
@@ -176,6 +195,15 @@ class Response:
     def json(cls, value: Any, status: int = 200) -> "Response":
         """Return a response with `value` as its JSON body."""
         return cls(status, {"content-type": "application/json"}, json.dumps(value).encode())
+
+
+class FailedResponse(Response):
+    """A response whose body reports a failure, although its status is below 400."""
+
+    def as_refusal(self) -> Response:
+        if self.native is not None:
+            self.native.status_code = 422
+        return Response(422, self.headers, self.body, self.native)
 
 
 def split_status(result: Any) -> tuple[Any, int, dict[str, str]]:

@@ -32,6 +32,7 @@ CODES = {
     "outcome_unknown": (409, "conflict", "human"),
     "stale_fence": (409, "stale", "reread"),
     "stale_version": (412, "stale", "reread"),
+    "body_too_large": (413, "invalid", "caller"),
     "unsupported_media_type": (415, "invalid", "caller"),
     "answer_too_large": (422, "gone", "owner"),
     "fingerprint_conflict": (422, "conflict", "caller"),

@@ -120,6 +120,10 @@ class Database(ABC):
         """Commit what a handler that is failing has saved in autocommit. Call this within both of those."""
         return
 
+    async def discard_handlers_work(self) -> None:
+        """Roll back to the handler's last commit. Call this within `taking_commits`."""
+        await self.rollback()
+
     def holding_hooks(self, commits: bool) -> AbstractContextManager[None]:
         """Return a context manager within which commit hooks run only for the commit of a write.
 

@@ -126,6 +126,19 @@ def watching(watch: Watch) -> Iterator[None]:
         watch.has_ended = True
 
 
+@contextmanager
+def marking_tasks() -> Iterator[Callable[[], None]]:
+    """Keep marking the tasks that the block starts, even after their request. Yields the way to stop that."""
+    is_request_marked, is_held = _IS_MARKED.get(), True
+
+    def release() -> None:
+        nonlocal is_held
+        is_held = False
+
+    with _setting(_IS_MARKED, lambda: is_held or is_request_marked()):
+        yield release
+
+
 def note_error(connection: object, error: Any) -> None:
     """Fail the current write if the error of a driver shows that its handler has gone past the guard."""
     details = getattr(error, "diag", error)

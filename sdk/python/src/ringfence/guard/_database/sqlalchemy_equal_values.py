@@ -27,18 +27,18 @@ def with_position_checks(connection: Connection, checks_positions: bool) -> Abst
 
 @contextmanager
 def checking_equal_values(session: Session) -> Iterator[None]:
-    if event.contains(session, "after_flush", _update_skipped_rows):  # An enclosing write listens.
+    if event.contains(session, "after_flush", update_skipped_rows):  # An enclosing write listens.
         yield
         return
 
-    event.listen(session, "after_flush", _update_skipped_rows)
+    event.listen(session, "after_flush", update_skipped_rows)
     try:
         yield
     finally:
-        event.remove(session, "after_flush", _update_skipped_rows)
+        event.remove(session, "after_flush", update_skipped_rows)
 
 
-def _update_skipped_rows(session: Session, _flush: object) -> None:
+def update_skipped_rows(session: Session, _flush: object) -> None:
     """The objects still have their history here, which now includes the changes of every listener."""
     skipped: dict[tuple[Mapper[Any], Column[Any]], list[object]] = defaultdict(list)
     for instance in session.dirty:

@@ -67,6 +67,9 @@ class Django(Database):
         if self._expects_autocommit:
             django_patches.commit_saved_rows(self.native)
 
+    async def discard_handlers_work(self) -> None:
+        return  # Only a view in autocommit can have committed, and `commit_saved_rows` has left nothing.
+
     def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         if not self._expects_autocommit:
             return nullcontext()

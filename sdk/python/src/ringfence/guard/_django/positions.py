@@ -60,9 +60,10 @@ def _take_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
         except Resolver404:
             match = None
         endpoint = declared_by(match.func, method) if match else None
+        route = endpoint.fixed_route if endpoint else None
         direct = _direct_read(match, request.get("QUERY_STRING") or request.get("query_string", ""))
         readers = {alias: functools.partial(_read_position, alias) for alias in aliases}
-        request[_PENDING] = arrive(readers, method, names, endpoint.route if endpoint else None, direct)
+        request[_PENDING] = arrive(readers, method, names, route, direct)
     except Exception as error:
         # Django does not turn an error in this signal into a response.
         request[_PENDING] = error

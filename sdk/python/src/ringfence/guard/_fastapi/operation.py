@@ -115,7 +115,7 @@ class Operation:
         stop_watching(native.headers)
         request = await read_request(native, inputs, call.arguments, route.form)
         request.account, request.declared.handler = call.account, self.declared.name
-        request.declared.is_shared = asgi.is_shared(native.scope, flatten, self.declared)
+        request.declared.is_shared = asgi.is_shared(native.scope, flatten, route)
         add_read_headers(request.declared, inputs, call.exchange.read_headers)
         call.exchange.begin()
         require_screened(self.declared.guard, request, native.scope.get(SCREENING))

@@ -119,6 +119,8 @@ class Command:
         if (route.command or route.validate) and any(part == _MASK for part in parts_of(self.value)):
             self._content = _secret_digest(request.body or json.dumps(request.form, sort_keys=True).encode())
         self.kept = self._without_ignored(self.value) if isinstance(self.value, dict) else self.value
+        if write := request.declared.write:
+            self.kept = write.command(self.kept)
         self.all_inputs = self.sections(needs_pairs=True)
         self.inputs = self._without_caller()
         self.full = self.with_inputs(self.inputs)
@@ -267,6 +269,8 @@ class Command:
 
 
 def resource_of(route: Route, request: Request, command: Any) -> str:
+    if write := request.declared.write:
+        return write.resource
     try:
         name = route.resource.format_map({"command": command, **request.params})
         resource = resource_id(name) if route.escape else name

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from .operations import OperationRoute
 from .route import Route
 
 _PLACEHOLDER = re.compile(r"{.*?}")
@@ -21,14 +22,18 @@ def is_shared(owner: Any, size: int, served: Callable[[], Iterable[Served]], rou
     """
     cache = vars(owner).setdefault(_CACHE, {})
     if (key := (size, route.resource, route.action)) not in cache:
-        names = {
-            (method, _fixed_part(path))
-            for method, path, other in served()
-            if other.action == route.action and _overlap(other.resource, route.resource)
-        }
+        names = {(method, _fixed_part(path)) for method, path, other in served() if _is_alike(other, route)}
         cache[key] = len(names) > 1 if names else None
     result: bool | None = cache[key]
     return result
+
+
+def _is_alike(other: Route, route: Route) -> bool:
+    """A request to an endpoint can name any resource, and without a table of operations, any action."""
+    if isinstance(other, OperationRoute):
+        return other.name is None or other.action == route.action
+    can_overlap = isinstance(route, OperationRoute) or _overlap(other.resource, route.resource)
+    return other.action == route.action and can_overlap
 
 
 def _fixed_part(path: str) -> tuple[str, ...]:

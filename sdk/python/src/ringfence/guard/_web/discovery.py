@@ -55,10 +55,11 @@ def describe_routes(writes: Iterable[tuple[str, str, Endpoint]], reads: Iterable
     tagged = [read for read in dict.fromkeys(reads) if read.resource]
     routes = []
     for method, path, endpoint in writes:
-        route = {"method": method, "path": path, **endpoint.guard.describe(endpoint.route)}
-        if endpoint.route.covers:
-            route["covers"] = published_covers(endpoint.route, re.findall(r"{(\w+)", path))
-        if paths := [read.path for read in tagged if read.resource == endpoint.route.resource]:
-            route["read"] = path if path in paths else min(paths, key=len)
-        routes.append(route)
+        for declared in endpoint.routes(method):
+            route = {"method": method, "path": path, **endpoint.describe(declared)}
+            if declared.covers:
+                route["covers"] = published_covers(declared, re.findall(r"{(\w+)", path))
+            if paths := [read.path for read in tagged if read.resource == declared.resource]:
+                route["read"] = path if path in paths else min(paths, key=len)
+            routes.append(route)
     return {"routes": routes, "reads": [read._asdict() for read in tagged]}

@@ -116,9 +116,7 @@ class Screening:
                 self.to_ask = [declared]
         elif _is_listed(screeners, method, path):
             log.debug("%r is listed in `unguarded`", self._route)
-            if headers.get("ringfence-preview", "false") != "false":
-                detail = "this route does not support `Ringfence-Preview`; the request was not executed"
-                self.rejection = Rejection("invalid_precondition", detail)
+            self.rejection = refuse_preview(headers)
         elif has_guard_header(headers):
             self._refuse()
         else:
@@ -161,6 +159,14 @@ class Screening:
             f"{self._route} is not guarded, so agents cannot write to it; {self._reason}",
             field="route",
         )
+
+
+def refuse_preview(headers: Mapping[str, str]) -> Rejection | None:
+    """An unguarded handler would execute a preview."""
+    if headers.get("ringfence-preview", "false") == "false":
+        return None
+    detail = "this route does not support `Ringfence-Preview`; the request was not executed"
+    return Rejection("invalid_precondition", detail)
 
 
 def explain_failed_read(mark: RequestMark | None, method: str, path: str) -> Response | None:

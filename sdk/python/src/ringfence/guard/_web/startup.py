@@ -8,11 +8,12 @@ from typing import Any
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.messages import Response, problem_response
-from .._common.rejection import Rejection
+from .._common.rejection import Json, Rejection
 from .._database.commit_counts import watch_commits
 from .._guard import Guard
 from .._route.route import DECLARATION, Route
 from .._route.sharing import READ_METHODS, account_from, has_guard_header
+from .._route.siblings import Served
 from .._write.inner_routes import OpenWrite, enclosing_write
 from .._write.lookup import LOOKUP_HEADER, Lookup
 from .._write.repeated_commits import is_undecided
@@ -42,6 +43,18 @@ class Endpoint:
     @property
     def name(self) -> str:
         return getattr(self.handler, "__qualname__", self.route.resource)
+
+    @property
+    def fixed_route(self) -> Route | None:
+        """The route of every write, unless only a request's body shows whether it is one."""
+        return self.route
+
+    def routes(self, method: str) -> list[Route]:
+        """Return the kinds of write that the handler takes with a method."""
+        return [self.route]
+
+    def describe(self, route: Route) -> Json:
+        return self.guard.describe(route)
 
     def account_of(self, request: object) -> str | None:
         return account_from(self.guard._agent(request)) if self.guard._agent else None
@@ -77,6 +90,10 @@ class Endpoint:
 
 Identify = Callable[[Endpoint], str | None]
 """Returns the account that has sent a lookup for an endpoint."""
+
+
+def served_by(writes: Iterable[tuple[str, str, Endpoint]]) -> Iterator[Served]:
+    return ((method, path, route) for method, path, each in writes for route in each.routes(method))
 
 
 def endpoint_of(view: object) -> Endpoint | None:

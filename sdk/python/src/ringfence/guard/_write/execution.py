@@ -15,7 +15,14 @@ from ...errors import ConfigurationError
 from .._cluster.activity import Activity
 from .._cluster.receipts import MAX_CHANGED_FIELDS, TOPIC, receipt_of_attempt
 from .._cluster.revocations import Revocations
-from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, Response, split_status, version_headers
+from .._common.messages import (
+    POSITION_HEADER,
+    RESOURCE_HEADER,
+    FailedResponse,
+    Response,
+    split_status,
+    version_headers,
+)
 from .._common.rejection import ConflictWithoutWrite, Json, Rejection, from_verdict, is_about_positions
 from .._database.caught_errors import current_write, owning_rejections, raising_caught_errors
 from .._database.commits import Commits, Mode, Statements
@@ -442,6 +449,9 @@ class Execution:
 
     def _storable(self, response: Response | None) -> Json:
         attempt, route = self._attempt, self._attempt.route
+        has_credential = attempt.request.declared.write and attempt.request.declared.write.has_credential
+        if has_credential and response and response.status < 400 and has_credential(response):
+            response = None
         # Any command may reuse the record of a business key.
         reads = None if attempt.business_key else attempt.undeclared.summary()
         reads = reads or ("true" if attempt.request.declared.read_headers else None)
@@ -530,11 +540,23 @@ class Execution:
                 if is_shared and self._keeps_saved_rows(error):
                     await db.commit_saved_rows()
                 raise
+            if isinstance(response, FailedResponse):
+                await self._end_failed_handler(response, is_shared)
 
         # A task that the handler has started would otherwise race the guard's commit.
         if watch and not confinement.failure:
             watch.releases_tasks = confinement.has_committed or not (self._attempt.preview or route.summary)
         return response
+
+    async def _end_failed_handler(self, response: FailedResponse, is_shared: bool) -> None:
+        """Keep what a 4xx would keep. If that is anything, the write has happened, and is stored as it is."""
+        confinement = self._write._confinement
+        if is_shared and self._keeps_saved_rows(ErrorResponse(response)):
+            await self._db.commit_saved_rows()
+        if confinement.failure or not confinement.has_committed:
+            log.debug("rolling back a write whose response reports a failure")
+            raise ErrorResponse(response.as_refusal())
+        await self._db.discard_handlers_work()
 
     @contextmanager
     def _watching_headers(self) -> Iterator[None]:

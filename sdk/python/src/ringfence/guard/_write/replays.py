@@ -56,7 +56,8 @@ def route_name(request: Request) -> str | None:
         matches = [value] if value in segments else [each for each in segments if fold(each) == fold(value)]
         if matches:
             segments.remove(matches[0])
-    return f"{request.method} {'/'.join(segments)}"
+    operation = f" {write.name}" if (write := request.declared.write) else ""
+    return f"{request.method} {'/'.join(segments)}{operation}"
 
 
 def _segments(path: str) -> list[str]:

@@ -1,0 +1,1 @@
+"""Finds the operations in the requests of GraphQL, JSON-RPC and MCP."""
