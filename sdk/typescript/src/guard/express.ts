@@ -13,6 +13,8 @@ import {
   bodyTooLarge,
   incompleteBody,
 } from "./route/body.js";
+import type { EndpointOptions } from "./endpoint/operation.js";
+import { serveEndpoint } from "./express/endpoint.js";
 import { answerLookups, routeLookups, routeOuterLookups } from "./express/lookups.js";
 import { hiddenParameters } from "./express/mounts.js";
 import { carryPositions, runOrdinary, tagReads } from "./express/protected.js";
@@ -27,6 +29,7 @@ import { type WriteResult, encodeRejection } from "./common/response.js";
 import {
   type CommonRouteOptions,
   type EffectRouteOptions,
+  METHODS,
   type Method,
   type ProtectedOptions,
   type WriteRouteOptions,
@@ -136,6 +139,23 @@ class GuardedRoutes {
     this.#add(method, path, rest, middleware, handler, (fullPath) =>
       this.table.effect(method, fullPath, rest, adapt(rest, handler)),
     );
+  }
+
+  /**
+   * Guards a path that serves many operations, such as that of GraphQL or MCP. Without `handler`, the middleware and
+   * routes that you add afterwards serve it.
+   */
+  endpoint(
+    path: string,
+    { middleware = [], ...options }: EndpointOptions<Request> & ExpressOptions,
+    handler?: RequestHandler,
+  ): void {
+    const fullPath = joinPaths(this.prefix, path);
+    const limit = options.maxBodyBytes ?? DEFAULT_MAX_BODY_BYTES;
+    const serve = serveEndpoint(this.table.dispatcher(fullPath, options), this.prefix, limit);
+    this.router.all(path, ...middleware, serve, ...(handler ? [handler] : []));
+    for (const method of METHODS) declareRoute(this.root, method, fullPath);
+    answerLookups(this.router, this.table.guard.lookups);
   }
 
   /**

@@ -4,11 +4,14 @@ import type { BodyOptions } from "./route/body.js";
 import type { Claim } from "./write/claim.js";
 import { isCredentialHeader } from "./common/credentials.js";
 import { mayVary } from "./route/header-reads.js";
+import type { EndpointOptions } from "./endpoint/operation.js";
+import { wrapEndpoint } from "./fastify/endpoint.js";
 import { LookupRouter } from "./fastify/lookups.js";
 import { carryPositions, runOrdinary, tagReads } from "./fastify/protected.js";
 import { HeldReply, send } from "./fastify/reply.js";
 import { describeRequest, useParser } from "./fastify/request.js";
 import { DECLARED, checkUndeclared } from "./fastify/undeclared.js";
+import type { Dispatcher } from "./endpoint/dispatcher.js";
 import type { Guard } from "./guard.js";
 import { rootOf } from "./fastify/patches.js";
 import type { ReadOptions } from "./route/position-options.js";
@@ -18,6 +21,7 @@ import { Rejection } from "./common/rejection.js";
 import { type HandlerResult, encodeRejection } from "./common/response.js";
 import {
   type EffectRouteOptions,
+  METHODS,
   type Method,
   PROTOCOL_HEADER,
   type ProtectedOptions,
@@ -140,6 +144,25 @@ class FastifyRoutes {
       holding(options, handler),
     );
     this.#add(method, path, options, route, endpoint, handler);
+  }
+
+  /**
+   * Guards a path that serves many operations, such as that of GraphQL or MCP. Without `handler`, the routes that you
+   * or a plugin add for exactly that path serve it.
+   */
+  endpoint(
+    path: string,
+    options: EndpointOptions<FastifyGuardedRequest>,
+    handler?: FastifyProtectedHandler,
+  ): void {
+    const fullPath = joinPaths(this.app.prefix, path);
+    checkParameterNames(fullPath);
+    wrapEndpoint(this.app, fullPath, this.table.dispatcher(fullPath, options) as Dispatcher<FastifyRequest>);
+    if (handler) this.app.all<{ Params: Record<string, string> }>(path, handler);
+
+    const paths = fullPaths(this.app.prefix, path, {});
+    const { lookups } = this.table.guard;
+    for (const method of METHODS) LookupRouter.of(this.app).routes.push({ method, paths, lookups });
   }
 
   /**

@@ -1,15 +1,16 @@
 /** Guarded routes for Hono 4 and 5. */
-import { ServerResponse } from "node:http";
 import type { Context, Env, Handler, Hono, Input, MiddlewareHandler } from "hono";
-import { type BodyOptions, type RequestBody, readBytes } from "./route/body.js";
+import type { BodyOptions } from "./route/body.js";
 import type { Claim } from "./write/claim.js";
 import { warnAboutSetup } from "./common/diagnostics.js";
 import type { Guard } from "./guard.js";
-import { HandlerMisuse, PASSED_ON, addedHeaders, merge } from "./common/held.js";
+import { HandlerMisuse, PASSED_ON } from "./common/held.js";
 import { tagReads } from "./hono/etags.js";
-import { answerLookups, hasLookups, routeLookups } from "./hono/lookups.js";
+import { answerLookups, routeLookups } from "./hono/lookups.js";
 import { carryPositions } from "./hono/positions.js";
-import { watchHeaders } from "./hono/headers.js";
+import { serveEndpoint } from "./hono/endpoint.js";
+import { describe, hold, respond } from "./hono/exchange.js";
+import type { EndpointOptions } from "./endpoint/operation.js";
 import { checkUndeclared, isServed } from "./hono/undeclared.js";
 import type { Lookups } from "./route/lookup.js";
 import type { EndEffect } from "./route/people.js";
@@ -17,8 +18,7 @@ import type { ReadOptions } from "./route/position-options.js";
 import { ReadPositions } from "./protection/positions.js";
 import type { Rejection } from "./common/rejection.js";
 import { RefusedLookups } from "./route/refused-lookups.js";
-import type { GuardRequest } from "./route/request.js";
-import { type GuardResponse, type HandlerResult, encodeRejection } from "./common/response.js";
+import { type HandlerResult, encodeRejection } from "./common/response.js";
 import {
   type EffectRouteOptions,
   type Method,
@@ -36,8 +36,6 @@ import type { Write } from "./write/write.js";
 
 export * from "./index.js";
 export type { HonoRoutes };
-
-const WITHOUT_BODY = [204, 205, 304];
 
 /** The values that the validators in a list of middleware give to `c.req.valid`. */
 type InputOf<List> = List extends [infer First, ...infer Rest]
@@ -148,6 +146,21 @@ class HonoRoutes<E extends Env> {
       table.effect(method, this.#fullPath(path), options, holding(adapt(options, handler))),
       handler,
     );
+  }
+
+  /**
+   * Guards a path that serves many operations, such as that of GraphQL or MCP. Without `handler`, the handlers that
+   * you add afterwards serve it.
+   */
+  endpoint(
+    path: string,
+    { middleware = [], ...options }: EndpointOptions<Context<E>> & HonoOptions<E>,
+    handler?: Handler<E>,
+  ): void {
+    checkParameterNames(this.#fullPath(path));
+    const serve = serveEndpoint(this.table.dispatcher(this.#fullPath(path), options), options);
+    for (const each of [...middleware, serve, ...(handler ? [handler] : [])]) this.app.all(path, each);
+    answerLookups(serve, { middleware: 0, guard: this.table.guard, isEndpoint: true });
   }
 
   /**
@@ -270,43 +283,6 @@ function matchedPath({ req }: Context): string {
   return path;
 }
 
-function describe(c: Context, options: BodyOptions, wildcard: string | undefined): GuardRequest {
-  const params: GuardRequest["params"] = c.req.param();
-  if (wildcard) params[wildcard] = c.req.param(wildcard)?.split("/");
-  const valid = (target: string) => c.req.valid(target as never) as object | undefined;
-  const { outgoing } = (c.env ?? {}) as { outgoing?: unknown };
-  return {
-    url: c.req.url.replace(/^\w+:\/\/[^/]*/, ""),
-    headers: c.req.header(),
-    params,
-    hasLookups: hasLookups(c),
-    watchHeaders: (names, note) => watchHeaders(c, names, note),
-    body: () => receive(c, options),
-    declared: {
-      headers: valid("header"),
-      cookies: valid("cookie"),
-      query: Object.keys(valid("query") ?? {}),
-    },
-    response: outgoing instanceof ServerResponse ? outgoing : undefined,
-  };
-}
-
-/** Leaves the body in Hono's cache, from which the handler can read it again. */
-async function receive({ req }: Context, options: BodyOptions): Promise<RequestBody> {
-  const cache = req.bodyCache as Record<string, unknown>;
-  const cached = Object.keys(cache);
-  if (cached.length === 0) {
-    if (req.raw.bodyUsed) return { parsed: undefined };
-    const bytes = await readBytes(req.raw.body, options);
-    cache.arrayBuffer = Promise.resolve(new Uint8Array(bytes).buffer);
-    return bytes;
-  }
-  // From parsed form data, Hono would rebuild a multipart body with a random boundary.
-  if (cached[0] !== "formData") return Buffer.from(await req.arrayBuffer());
-  if (!options.form) return { parsed: options.rawBody ? undefined : null };
-  return Buffer.from(new URLSearchParams([...(await req.formData())] as [string, string][]).toString());
-}
-
 type TableHandler = (permit: Write | Claim, command: unknown, c: Context) => Promise<HandlerResult>;
 
 function adapt(options: object, handler: unknown): TableHandler {
@@ -315,44 +291,11 @@ function adapt(options: object, handler: unknown): TableHandler {
   return (_permit, _command, c) => (handler as Handler)(c, next) as Promise<Response>;
 }
 
-/** Moves the status and headers that a handler sets on the context into its result, which may be rolled back. */
 function holding(handler: TableHandler): TableHandler {
   if (typeof handler !== "function") return handler;
-  return async (permit, command, c) => {
-    const before = new Headers(c.res.headers);
-    const { status } = c.newResponse(null);
-    try {
-      const returned = await handler(permit, command, c);
-      const staged = c.finalized ? c.res : c.newResponse(null);
-      return merge(returned === c.res ? undefined : returned, {
-        status: staged.status === status ? undefined : staged.status,
-        headers: addedHeaders(valuesOf(before), valuesOf(staged.headers)),
-        sent: c.finalized ? { status: staged.status, body: staged.body ?? undefined } : undefined,
-      });
-    } finally {
-      c.status(status as 200);
-      // Assigning a response merges the previous one's headers into it, unless there is none.
-      c.res = undefined;
-      c.res = new Response(null, { headers: before });
-      c.finalized = false;
-    }
-  };
-}
-
-function valuesOf(headers: Headers): Record<string, string | string[]> {
-  return { ...Object.fromEntries(headers), "set-cookie": headers.getSetCookie() };
+  return (permit, command, c) => hold(c, () => handler(permit, command, c));
 }
 
 async function sendLookup(c: Context, lookups: Lookups, isCertain: boolean): Promise<Response> {
   return respond(c, await lookups.answer(c.req.header(), isCertain, c));
-}
-
-function respond(c: Context, { status, headers, body }: GuardResponse): Response {
-  const cookies = c.res.headers.getSetCookie();
-  for (const [name, value] of headers) {
-    if (name !== "set-cookie") c.header(name, value);
-    else if (!cookies.includes(value)) c.header(name, value, { append: true });
-  }
-  const isEmpty = body.length === 0 || WITHOUT_BODY.includes(status);
-  return c.newResponse(isEmpty ? null : new Uint8Array(body), status as 200);
 }

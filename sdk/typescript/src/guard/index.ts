@@ -4,12 +4,23 @@ export type { HeaderRules } from "./write/attempt.js";
 export type { BodyOptions, RequestBody } from "./route/body.js";
 export type { Claim } from "./write/claim.js";
 export type { RejectionCode } from "./common/codes.js";
+export type {
+  EndpointOptions,
+  Operation,
+  OperationArguments,
+  OperationOptions,
+  OperationRequest,
+  Protocol,
+  WriteOperation,
+} from "./endpoint/operation.js";
+export type { ListedWrite, Operations } from "./endpoint/operations.js";
 export { Guard } from "./guard.js";
 export type { RequestHeaders } from "./common/headers.js";
 export { sendResponse } from "./common/held.js";
 export type { Reseeded } from "./cluster/history.js";
 export type { KeySet } from "./cluster/keys.js";
 export { migrate } from "./database/migrate.js";
+export { type EntityOptions, protectEntities } from "./database/typeorm-entities.js";
 export type { GuardOptions } from "./common/options.js";
 export type { PositionOptions, ReadOptions } from "./route/position-options.js";
 export type { Version } from "./common/preconditions.js";

@@ -1,31 +1,25 @@
 /** Guarded routes without a framework. Every adapter is built on them. */
 import type { ServerResponse } from "node:http";
 import { isResourceId } from "../common/names.js";
-import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./write/attempt.js";
 import type { Claim } from "./write/claim.js";
-import { readCommand } from "./route/command.js";
 import { ask, call } from "./database/calls.js";
 import { performEffect } from "./write/effect.js";
-import { checkNotInner } from "./write/inner-routes.js";
 import { beforeHeaders } from "./protection/caching.js";
 import { addVersion, matchReads, readEtag } from "./protection/etags.js";
-import { furtherOf } from "./route/further.js";
-import { HeaderReads } from "./route/header-reads.js";
 import type { Guard } from "./guard.js";
 import type { RequestHeaders } from "./common/headers.js";
-import { HeldResponse } from "./common/held.js";
-import { GUARD_HEADER, lookupMethods } from "./route/lookup.js";
+import { lookupMethods } from "./route/lookup.js";
 import { checkNames } from "./common/options.js";
 import { type EndEffect, People, endWithResponse } from "./route/people.js";
-import { type PositionOptions, type ReadOptions, independenceOf } from "./route/position-options.js";
+import { type PositionOptions, type ReadOptions } from "./route/position-options.js";
+import { type Pipeline, type Services, serveWrite, writePipeline } from "./route/pipeline.js";
+import { Dispatcher } from "./endpoint/dispatcher.js";
+import type { EndpointOptions } from "./endpoint/operation.js";
 import { ReadPositions } from "./protection/positions.js";
-import { arrivalOf } from "./write/recent.js";
 import type { Rejection } from "./common/rejection.js";
-import { namingResource, rejectionResponse } from "./route/responses.js";
-import { routeId, routeName } from "./common/replays.js";
 import { RequestMark } from "./route/request-marks.js";
 import type { GuardRequest } from "./route/request.js";
-import { type GuardResponse, type HandlerResult, type WriteResult, asResult } from "./common/response.js";
+import { type GuardResponse, type HandlerResult, asResult } from "./common/response.js";
 import {
   type CommonRouteOptions,
   EFFECT_KINDS,
@@ -38,14 +32,9 @@ import {
   type WriteRouteOptions,
   isProtected,
   publish,
-  resourceOf,
   templateOf,
-  validResourceOf,
-  wrongSpelling,
 } from "./route/route.js";
-import { isSchema } from "./route/schema.js";
 import { SharedApprovals } from "./route/shared-approvals.js";
-import { checkingReads, noteHeaderRead } from "./write/unapproved-reads.js";
 import type { Write } from "./write/write.js";
 
 /** The path at which a service publishes {@link RouteTable.discovery}. */
@@ -76,15 +65,6 @@ export type EffectHandler<Command, Context> = (
  * only with an unexpected error of the route's own functions, for the application's error handling.
  */
 export type Endpoint<Context> = (request: GuardRequest, context: Context) => Promise<GuardResponse>;
-
-/** Calls a function of the route, and returns the response that it produced. */
-type Respond = (handler: () => HandlerResult | Promise<HandlerResult>) => Promise<WriteResult>;
-
-interface Pipeline<Command, Context> {
-  rules: HeaderRules;
-  change: Pick<Change, "alone" | "effect" | "idleTimeoutMs" | "checkPositions" | "summary">;
-  execute(attempt: Attempt, command: Command, context: Context, respond: Respond): Promise<GuardResponse>;
-}
 
 /**
  * The guarded routes of one service, for any HTTP framework. The framework matches the path and calls the
@@ -129,7 +109,7 @@ export class RouteTable<Context = void> {
     options = this.#withDefaults(options);
     if (options.protected) options = { ...options, positions: options.positions ?? true };
     const route = publish(method, path, options, WRITE_KINDS, retentionMs);
-    const { transaction, alone, idleTimeoutMs, positions } = options;
+    const { transaction, positions } = options;
     if (positions) this.positions.use(this.guard);
     // The function may choose the level itself, which cannot be checked without a request.
     if (transaction && defaultIsolation !== "read committed") {
@@ -139,16 +119,7 @@ export class RouteTable<Context = void> {
         undefined,
       );
     }
-    return this.#endpoint(route, options, handler, {
-      rules: { ...options, versioned: route.versioned },
-      change: { alone, idleTimeoutMs, checkPositions: positions || undefined, summary: route.summary },
-      execute: (attempt, command, context, respond) =>
-        engine.execute(
-          attempt,
-          (write) => respond(() => handler(write, command, context)),
-          transaction && ((work) => transaction(work, context)),
-        ) as Promise<GuardResponse>,
-    });
+    return this.#endpoint(route, options, handler, writePipeline(engine, route, options, handler));
   }
 
   /** Declares a route with an external effect, such as a payment. Only a protected one runs in a transaction. */
@@ -190,6 +161,19 @@ export class RouteTable<Context = void> {
       this.#people.claimEffect(method, options, request, context),
     );
     return endpoint;
+  }
+
+  /** @internal Declares a path that serves many operations. */
+  dispatcher(path: string, options: EndpointOptions<Context>): Dispatcher<Context & object> {
+    const dispatcher = new Dispatcher<Context & object>(this.#services(), path, options);
+    this.positions.use(this.guard);
+    this.positions.addEndpoint(path);
+    this.#hasProtectedRoutes = true;
+    for (const route of dispatcher.published.values()) {
+      this.#published.push(route);
+      this.#approvals.add(route);
+    }
+    return dispatcher;
   }
 
   /**
@@ -363,6 +347,8 @@ export class RouteTable<Context = void> {
   openapi(): { paths: Record<string, Record<string, object>> } {
     const paths: Record<string, Record<string, object>> = {};
     for (const { method, path, ...declaration } of this.discovery().routes) {
+      // OpenAPI has one entry for a method and a path.
+      if (declaration.operation !== undefined) continue;
       (paths[path] ??= {})[method.toLowerCase()] = { "x-ringfence": declaration };
     }
     return { paths };
@@ -377,6 +363,11 @@ export class RouteTable<Context = void> {
     return this.guard.accounts.isShared ? { ...options, unlisted } : options;
   }
 
+  #services(): Services {
+    const { guard, positions } = this;
+    return { guard, positions, approvals: this.#approvals, hasLookups: this.#hasLookups };
+  }
+
   #endpoint<Command>(
     route: PublishedRoute,
     options: CommonRouteOptions<Command, Context> & PositionOptions<Command>,
@@ -386,101 +377,24 @@ export class RouteTable<Context = void> {
     if (typeof handler !== "function") {
       throw new TypeError(`${route.method} ${route.path}: the handler is missing; pass it after the options`);
     }
-    const protection = isProtected(options) || undefined;
-    this.#hasProtectedRoutes ||= Boolean(protection);
+    this.#hasProtectedRoutes ||= isProtected(options);
     this.#published.push(route);
     this.#approvals.add(route);
-    const hasShortForms = typeof options.command === "function" && !isSchema(options.command);
     // A route with an effect has declared that it acts outside the database.
     const isUndecided = options.atomic == null && !pipeline.change.effect;
     const undecidedRoute = isUndecided ? `${route.method} ${route.path}` : undefined;
-    const knownHeaders = new Set<string>();
-    const endpoint: Endpoint<Context> = async (request, context) => {
-      const held = request.response && new HeldResponse(request.response);
-      const headerReads = new HeaderReads(request, options, knownHeaders);
-      const added: GuardResponse["headers"] = [["ringfence-retry", `same-key; for_ms=${route.retry.for_ms}`]];
-      const validResource = () => validResourceOf(request.params, options);
-      let response;
-      try {
-        checkNotInner();
-        const credentials = await authenticate(this.guard, request.headers, pipeline.rules, validResource);
-        if (options.positions) this.positions.checkArrivals();
-        const account = this.guard.accounts.ofWrite(context);
-        if (credentials.keyWarning) added.push(["ringfence-key-warning", credentials.keyWarning]);
-        const { command, identity } = await headerReads.account(() => readCommand(request, context, options));
-        const derived =
-          options.addActions || options.covers
-            ? await furtherOf(options, request, command, this.guard.engine.report)
-            : undefined;
-        const independence = options.disregardsIndependent
-          ? await independenceOf(options, command, this.guard.engine.report)
-          : undefined;
-        const attempt = buildAttempt(credentials, {
-          alone: pipeline.change.alone,
-          summary: pipeline.change.summary,
-          effect: pipeline.change.effect,
-          idleTimeoutMs: pipeline.change.idleTimeoutMs,
-          protection,
-          atomic: options.atomic,
-          undecidedRoute,
-          endMark: (RequestMark.find(context) ?? RequestMark.find(request.response?.req))?.end,
-          account,
-          request: context,
-          resource: resourceOf(request.params, options),
-          action: options.action,
-          further: derived?.further,
-          checkPositions: pipeline.change.checkPositions,
-          disregardsIndependent: independence?.disregardsIndependent,
-          failure: wrongSpelling(request.params, options) ?? derived?.failure ?? independence?.failure,
-          identity,
-          undeclared: headerReads,
-          storeResponse: options.storeResponse,
-          isShared: this.#approvals.has(route),
-          hasShortForms,
-          businessKey: options.businessKey?.(command, context),
-          ...originOf(request, route.method),
-        });
-        const respond: Respond = (run) =>
-          checkingReads(attempt, () =>
-            headerReads.observe(
-              async () => (held ? held.run(run) : asResult(await run())),
-              (name) => noteHeaderRead(attempt, name),
-            ),
-          );
-        response = namingResource(await pipeline.execute(attempt, command, context, respond), attempt, route);
-      } catch (error) {
-        response = rejectionResponse(error, route, validResource);
-      } finally {
-        held?.release();
-        // An error response of the application needs them too.
-        if (!response && request.response?.headersSent === false) {
-          for (const [name, value] of added) request.response.setHeader(name, value);
-        }
-      }
-      const hasOutcome = response.headers.some(([name]) => name === "ringfence-outcome");
-      if (hasOutcome && (request.hasLookups ?? this.#hasLookups))
-        added.push([GUARD_HEADER, this.guard.lookups.id]);
-      return { ...response, headers: [...response.headers, ...added] };
+    const declaration = {
+      route,
+      options,
+      pipeline,
+      knownHeaders: new Set<string>(),
+      undecidedRoute,
+      sharedAs: route,
     };
+    const endpoint: Endpoint<Context> = (request, context) =>
+      serveWrite(this.#services(), declaration, request, context);
     this.#endpoints.add(endpoint);
     if (undecidedRoute) this.#undecided.set(endpoint, undecidedRoute);
     return endpoint;
   }
-}
-
-function originOf(
-  request: GuardRequest,
-  method: string,
-): Pick<Change, "method" | "route" | "routeId" | "routeName" | "arrivedAt"> {
-  const { url, params = {}, hiddenParams = [], response } = request;
-  const path = url.replace(/[?#].*/s, "");
-  const values = [...Object.entries(params), ...hiddenParams].flatMap(([, value]) => value ?? []).map(String);
-  const name = routeName(method, path, values);
-  return {
-    method,
-    route: path,
-    routeId: routeId(name),
-    routeName: name,
-    arrivedAt: arrivalOf(response),
-  };
 }

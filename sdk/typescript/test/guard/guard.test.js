@@ -13,6 +13,7 @@ import databases from "./suites/databases.js";
 import defaults from "./suites/defaults.js";
 import drivers from "./suites/drivers.js";
 import effects from "./suites/effects.js";
+import endpoints from "./suites/endpoints.js";
 import furtherActions from "./suites/further-actions.js";
 import history from "./suites/history.js";
 import inputs from "./suites/inputs.js";
@@ -22,9 +23,11 @@ import lateTasks from "./suites/late-tasks.js";
 import lookupRoutes from "./suites/lookup-routes.js";
 import lookups from "./suites/lookups.js";
 import marks from "./suites/marks.js";
+import mcpServers from "./suites/mcp-servers.js";
 import migrations from "./suites/migrations.js";
 import mounts from "./suites/mounts.js";
 import nesting from "./suites/nesting.js";
+import operations from "./suites/operations.js";
 import outages from "./suites/outages.js";
 import parameters from "./suites/parameters.js";
 import people from "./suites/people.js";
@@ -39,6 +42,7 @@ import sharing from "./suites/sharing.js";
 import startup from "./suites/startup.js";
 import summaries from "./suites/summaries.js";
 import transactions from "./suites/transactions.js";
+import typeorm from "./suites/typeorm.js";
 import undeclared from "./suites/undeclared.js";
 import vectors from "./suites/vectors.js";
 import versions from "./suites/versions.js";
@@ -90,7 +94,11 @@ describe("guard", { timeout: 900_000 }, () => {
     commitChecks,
     summaries,
     sequelize,
+    typeorm,
     defaults,
+    operations,
+    endpoints,
+    mcpServers,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

@@ -85,7 +85,7 @@ export function hasCredential(body: Uint8Array): boolean {
   return isFound;
 }
 
-function isCredential(name: string, value: unknown, isListed = isCredentialName): boolean {
+export function isCredential(name: string, value: unknown, isListed = isCredentialName): boolean {
   // A member such as `"has_password": true` reveals nothing.
   return !(value == null || typeof value === "boolean" || value === "") && isListed(name);
 }
@@ -94,7 +94,7 @@ export function fold(name: string): string {
   return name.replace(/[^A-Za-z0-9]/g, "").toLowerCase();
 }
 
-function isCredentialName(name: string): boolean {
+export function isCredentialName(name: string): boolean {
   const folded = fold(name);
   const isEnding = (ending: string) => folded.endsWith(ending);
   return ENDINGS.some(isEnding) && !PUBLIC_ENDINGS.some(isEnding);

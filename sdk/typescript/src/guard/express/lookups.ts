@@ -148,7 +148,7 @@ function viewOfRoute(layer: Layer, route: Route, search: Search): Layer[] {
   // The handlers of `app.all` are middleware if they pass the lookup on.
   const readers = handlersOf("get");
   const isForAll = route.methods._all ?? route.methods.trace;
-  if (isForAll && writers.every((each) => readers.includes(each))) return [layer];
+  if (isForAll && !guarded.has(route) && writers.every((each) => readers.includes(each))) return [layer];
 
   const standIn = derive(route, { methods: { get: true } });
   standIns.add(standIn);

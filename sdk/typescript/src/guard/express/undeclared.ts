@@ -18,6 +18,7 @@ import {
   NOT_SERVED,
   type RoutePattern,
   type UndeclaredRoutes,
+  hasPassedEndpoint,
   isWrite,
   matchesRoute,
 } from "../route/undeclared.js";
@@ -101,6 +102,8 @@ function patchLayers(layer: object | undefined): void {
 }
 
 function leadsToGuard(layer: object, req: Request, { app, url }: Visit): boolean {
+  if (hasPassedEndpoint(req)) return false;
+
   // Only the layers inside a route have a method. A route such as `/notes/archive` can hide a guarded `/notes/:id`.
   if ("method" in layer) {
     const route = req.route as Route;

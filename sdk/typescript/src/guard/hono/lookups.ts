@@ -12,6 +12,8 @@ interface LookupRoute {
   /** The number of its own middleware functions. */
   middleware: number;
   guard: Guard;
+  /** Whether it passes requests on to the later handlers. */
+  isEndpoint?: boolean;
 }
 
 type SendLookup = (c: Context, lookups: Lookups, isCertain: boolean) => Promise<Response>;

@@ -100,7 +100,8 @@ function checkedChain(
     const [[handler, declaration], params] = entry;
     // A route such as `/notes/archive` can hide a guarded `/notes/:id`, so only middleware may precede that one.
     const leadsToGuard = guarded && (declaration.method === "ALL" || index >= position - guarded.middleware);
-    return leadsToGuard ? entry : [[withCheck(handler as MiddlewareHandler), declaration], params];
+    const followsEndpoint = guarded?.isEndpoint && index > position;
+    return leadsToGuard && !followsEndpoint ? entry : [[withCheck(handler as MiddlewareHandler), declaration], params];
   });
   return [chain, ...values];
 }

@@ -11,6 +11,7 @@ import { isOutage } from "../database/database.js";
 import type { Guard } from "../guard.js";
 import { hasGuardHeader } from "../route/accounts.js";
 import { LOOKUP_HEADER } from "../route/lookup.js";
+import { pathOf, patternOf } from "../route/route.js";
 import type { RequestHead } from "../route/undeclared.js";
 import { Arrival } from "./arrival.js";
 import { addVary, beforeHeaders, isRead } from "./caching.js";
@@ -43,6 +44,7 @@ export class ReadPositions {
   readonly #directFamilies = new Set<string | null>();
   /** The direct read of each request, which its position and its ETag share. */
   readonly #begun = new WeakMap<object, DirectRead>();
+  readonly #endpoints: RegExp[] = [];
   #hasArrivals = false;
 
   /** `install` makes the application call `isWanted` and `take` before any middleware. */
@@ -74,6 +76,11 @@ export class ReadPositions {
     }
   }
 
+  /** Notes a path at which only the body shows whether a request reads. */
+  addEndpoint(path: string): void {
+    this.#endpoints.push(new RegExp(patternOf(path), "i"));
+  }
+
   /** Fails a write whose caller's reads have had no positions. */
   checkArrivals(): void {
     if (!this.#hasArrivals) throw new TypeError(NO_ARRIVALS);
@@ -95,6 +102,8 @@ export class ReadPositions {
     const { method, headers } = head;
     if (!hasGuardHeader(headers)) return headers[WANT_HEADER] !== undefined;
     if (method === "GET") return headers[LOOKUP_HEADER] === undefined;
+
+    if (this.#endpoints.some((pattern) => pattern.test(pathOf(head.url ?? "")))) return true;
 
     // A guarded write gets its position at admission. Its path does not identify it, because a search such as
     // `POST /notes/search` can hide `POST /notes/:id`.

@@ -6,7 +6,7 @@ import { Rejection } from "../common/rejection.js";
 import { digested } from "../upgrade/digests.js";
 import { snapshot } from "../write/attempt.js";
 import type { Identity } from "../write/identity.js";
-import { declaresBody, readBody } from "./body.js";
+import { type BodyOptions, declaresBody, readBody } from "./body.js";
 import { parseFields } from "./form.js";
 import { type Parameter, ParameterCheck, copyMembers } from "./parameters.js";
 import { type Member, watchReads } from "./reads.js";
@@ -49,9 +49,7 @@ export async function readCommand<Command, Context>(
   options: CommonRouteOptions<Command, Context>,
 ): Promise<Inputs<Command>> {
   const contentType = header(request.headers, "Content-Type");
-  const source = typeof request.body === "function" ? await request.body() : request.body;
-  const parsed = await readBody(source, contentType, options, declaresBody(request.headers));
-  request.onBody?.(parsed);
+  const parsed = request.command ?? (await receiveBody(request, contentType, options));
   const body = options.rawBody
     ? { media_type: contentType ?? null, sha256: sha256(parsed as Buffer) }
     : parsed;
@@ -94,6 +92,13 @@ export async function readCommand<Command, Context>(
   };
   if (unstated.length > 0) identity.shortForm = { command: formOf(EARLIER, missing) };
   return { command, identity };
+}
+
+async function receiveBody(request: GuardRequest, type: string | undefined, options: BodyOptions): Promise<unknown> {
+  const source = typeof request.body === "function" ? await request.body() : request.body;
+  const parsed = await readBody(source, type, options, declaresBody(request.headers));
+  request.onBody?.(parsed);
+  return parsed;
 }
 
 function hasParameters({ url, params, hiddenParams = [] }: GuardRequest, resource: string): boolean {

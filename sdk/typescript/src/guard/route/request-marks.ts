@@ -32,6 +32,7 @@ export class RequestMark implements Mark {
   /** The framework's request for each guard that serves it. */
   readonly #claims = new Map<UndeclaredRoutes, unknown>();
   #commits: CommitCount | undefined;
+  #handler: Mark | undefined;
   #isAgent = false;
   #hasEnded = false;
   #hasRejectedChange = false;
@@ -72,11 +73,25 @@ export class RequestMark implements Mark {
     this.#commits = count;
   }
 
+  /** Makes this stand for the mark of an admitted handler. */
+  delegate(handler: Mark | undefined): void {
+    if (handler !== this) this.#handler = handler;
+  }
+
+  /** A server can end the response at once when its caller leaves, and let the handler run on. */
+  outlastDisconnection(): void {
+    const { response } = this;
+    const keep = () => void (response!.writableEnded || this.delegate({ isSet: () => true }));
+    if (response?.destroyed) keep();
+    else response?.prependOnceListener("close", keep);
+  }
+
   readonly end = (): void => {
     this.#hasEnded = true;
   };
 
   readonly onError = (error: unknown): void => {
+    if (this.#handler) return this.#handler.onError?.(error);
     // An agent takes the rejection of a write as proof that nothing has happened, which is not known here.
     if (this.#hasRejectedChange || !isUnguardedChange(error) || isWrite(this.head.method ?? "")) return;
     this.#hasRejectedChange = true;
@@ -84,10 +99,12 @@ export class RequestMark implements Mark {
   };
 
   onStatement(text: string): void {
+    this.#handler?.onStatement?.(text);
     if (this.statements.size < MAX_STATEMENTS) this.statements.add(text);
   }
 
   isSet(): boolean {
+    if (this.#handler) return this.#handler.isSet();
     if (this.#hasEnded || this.response?.writableEnded) return false;
     const claims =
       this.#claims.size > 0 ? [...this.#claims] : [...guards].map((each) => [each, this.raw] as const);

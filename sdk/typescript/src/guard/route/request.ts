@@ -22,6 +22,8 @@ export interface GuardRequest {
    * called once the headers have been verified.
    */
   body?: RequestBody | (() => Promise<RequestBody>);
+  /** @internal The command of an endpoint's operation, which takes the place of the body. */
+  command?: { operation: string; arguments: unknown; selection: unknown };
   /** Receives the decoded body, so that an adapter can store it on the framework's request. */
   onBody?: (body: unknown) => void;
   /** The object through which a `command` function reads the query parameters, if the framework has one. */

@@ -145,6 +145,8 @@ export interface PublishedRoute {
   method: string;
   /** The path template, with parameters in braces. */
   path: string;
+  /** The name of the operation, if the path is an endpoint. */
+  operation?: string;
   /** The template of the resource ID. */
   resource: string;
   /** The action that the grant must allow. */

@@ -9,18 +9,24 @@ export class SharedApprovals {
   readonly #shared = new Set<PublishedRoute>();
 
   add(route: PublishedRoute): void {
-    const earlier = this.#routes.get(route.action) ?? [];
-    for (const other of earlier) {
-      if (nameOf(other) !== nameOf(route) && overlap(other.resource, route.resource))
-        this.#shared.add(route).add(other);
+    // An endpoint without a table of operations has any action.
+    const actions = route.action === undefined ? [...this.#routes.keys()] : [route.action, undefined];
+    for (const other of actions.flatMap((action) => this.#routes.get(action) ?? [])) {
+      const mayOverlap = isEndpoint(route) || isEndpoint(other) || overlap(other.resource, route.resource);
+      if (nameOf(other) !== nameOf(route) && mayOverlap) this.#shared.add(route).add(other);
     }
-    this.#routes.set(route.action, [...earlier, route]);
+    this.#routes.set(route.action, [...(this.#routes.get(route.action) ?? []), route]);
   }
 
   /** Returns whether another route can write this one's resource with its action. */
-  has(route: PublishedRoute): boolean {
-    return this.#shared.has(route);
+  has(route: PublishedRoute | undefined): boolean {
+    return route === undefined || this.#shared.has(route);
   }
+}
+
+/** Its requests name their resources. Its operations need no name of a route, because their commands differ. */
+function isEndpoint({ operation, action }: PublishedRoute): boolean {
+  return operation !== undefined || action === undefined;
 }
 
 function nameOf({ method, path }: PublishedRoute): string {

@@ -10,6 +10,9 @@ export const NOT_SERVED =
   "undeclared routes are closed to agents only in the application of `guardRoutes`; pass the one that you " +
   "serve, and add the routes of others with `under`";
 
+/** The requests that have reached an endpoint. An `unchecked` one did not seem to be an agent's. */
+const passages = new WeakMap<object, "unchecked" | "admitted">();
+
 /** A method, and a path template with parameters in braces. */
 export interface RoutePattern {
   method: string;
@@ -52,22 +55,24 @@ export class UndeclaredRoutes {
   /** Returns the rejection, if any, for a request that no guarded route serves. */
   check(head: RequestHead, request: unknown): Rejection | undefined {
     const { method = "", url = "", headers } = head;
-    if (!isWrite(method)) return undefined;
+    if (!isWrite(method) || passages.get(request as object) === "admitted") return undefined;
 
     const path = pathOf(url);
-    if (this.isListed(head)) {
-      if ((header(headers, "Ringfence-Preview") ?? "false") === "false") return undefined;
-      return new Rejection(
-        "invalid_precondition",
-        "this route does not support `Ringfence-Preview`; the request was not executed",
-      );
-    }
+    if (this.isListed(head)) return refusePreview(headers);
     if (!this.accounts.isKnownAgent(headers, request)) {
       if (request && typeof request === "object") this.#passed.set(request, head);
       return undefined;
     }
 
     debugGuard("rejected an agent's write to the undeclared route %s %s", method, path);
+    if (hasPassedEndpoint(request as object)) {
+      return new Rejection(
+        "forbidden",
+        `the request has passed the endpoint ${path} before it authenticated as an agent; send \`Ringfence-Read: true\`, ` +
+          "and ask the service's owner to authenticate before the endpoint",
+        { field: "route" },
+      );
+    }
     return new Rejection(
       "forbidden",
       `${method} ${path} is not guarded, so agents cannot write to it; the service's owner must guard the ` +
@@ -82,6 +87,23 @@ export class UndeclaredRoutes {
     const rejection = head && this.check(head, request);
     if (rejection) throw rejection;
   }
+}
+
+export function notePassage(request: object, passage: "unchecked" | "admitted"): void {
+  passages.set(request, passage);
+}
+
+export function hasPassedEndpoint(request: object): boolean {
+  return passages.has(request);
+}
+
+/** Returns the rejection of a preview, which an unguarded handler would execute. */
+export function refusePreview(headers: RequestHeaders): Rejection | undefined {
+  if ((header(headers, "Ringfence-Preview") ?? "false") === "false") return undefined;
+  return new Rejection(
+    "invalid_precondition",
+    "this route does not support `Ringfence-Preview`; the request was not executed",
+  );
 }
 
 export function isWrite(method: string): boolean {

@@ -12,6 +12,7 @@ import {
 } from "../common/headers.js";
 import { type Expected, hasPrecondition, MissingVersion, parseExpected } from "../common/preconditions.js";
 import { Rejection } from "../common/rejection.js";
+import type { GuardResponse } from "../common/response.js";
 import type { Further } from "../route/further.js";
 import type { PositionOptions } from "../route/position-options.js";
 import { type Identity, type UndeclaredHeaders, identify } from "./identity.js";
@@ -67,6 +68,10 @@ export interface Change {
   summary?: boolean;
   /** Whether the response may be stored despite `Cache-Control: no-store`. */
   storeResponse?: boolean;
+  /** Returns whether a response has a credential that the usual check misses. */
+  hasCredential?: (response: GuardResponse) => boolean;
+  /** Returns whether a response with a status below 400 reports a failure. */
+  hasFailed?: (response: GuardResponse) => boolean;
   /** The application's name for the caller. */
   account?: string;
   /** The framework's request. */

@@ -3,6 +3,7 @@ import type { ClientBase } from "pg";
 import type { PendingEvents } from "../cluster/fences.js";
 import type { Follower } from "../cluster/follower.js";
 import { type Decision, UNKNOWN, postReceipt, rejected } from "../cluster/receipts.js";
+import { HandlerMisuse } from "../common/held.js";
 import { FinalRejection, Rejection } from "../common/rejection.js";
 import { sentHeaders } from "../common/replays.js";
 import {
@@ -263,6 +264,7 @@ export class Execution {
 
     // For an external effect, this is only the version check. The route's handler runs after the claim.
     const route: Partial<Attempt> = this.attempt.effect ? {} : this.attempt;
+    let success: GuardResponse | undefined;
     const completion = await runHandler<Completion>(
       this.services,
       session,
@@ -270,12 +272,31 @@ export class Execution {
       this.committed,
       async () => {
         const result = await handler(this.#write);
-        const response = withPosition(await encodeResult(result), permit.position);
+        const encoded = await encodeResult(result);
+        success = encoded.status < 400 ? withPosition(encoded, permit.position) : undefined;
+        const response = success && this.#hasFailed(encoded) ? { ...encoded, status: 422 } : (success ?? encoded);
         return { state: "succeeded", response, changed: changedFields(result) };
       },
     );
+    // GraphQL also reports errors beside a mutation that has committed.
+    if (success && completion.response !== success && this.commits.hasCommitted) {
+      session.check();
+      completion.response = success;
+    }
     if (completion.response.status < 400) this.#checkCompared();
     return completion;
+  }
+
+  #hasFailed(response: GuardResponse): boolean {
+    const { hasFailed } = this.attempt;
+    try {
+      const verdict: unknown = hasFailed ? hasFailed(response) : false;
+      if (typeof verdict === "boolean") return verdict;
+      if (verdict instanceof Promise) verdict.catch(() => undefined);
+      throw new TypeError("the function must synchronously return true or false");
+    } catch (cause) {
+      throw new HandlerMisuse("the endpoint's `failed` could not check the response of a write", { cause });
+    }
   }
 
   async #checkCommit(): Promise<void> {

@@ -201,7 +201,8 @@ export class OperationRecord {
     // A request that reuses a business key gets a copy of the record, and may belong to another route.
     const route = attempt.businessKey === undefined ? attempt.routeId : undefined;
     const reads = attempt.businessKey === undefined ? attempt.undeclared?.summary() : undefined;
-    return storedResponse(response, this.settings, attempt.storeResponse, (stored) => [
+    const isSecret = response && response.status < 400 && attempt.hasCredential?.(response);
+    return storedResponse(isSecret ? undefined : response, this.settings, attempt.storeResponse, (stored) => [
       ...storedHeaders(stored, route, storedFullForm(attempt)),
       ...(reads ? Object.entries({ [READS_HEADER]: reads }) : []),
       ...added,

@@ -38,7 +38,7 @@ const HANDLERS = {
 };
 
 const sha256 = (text) => createHash("sha256").update(text).digest("hex");
-const issuer = new Issuer();
+export const issuer = new Issuer();
 let database;
 let lastFence = 0;
 
@@ -63,7 +63,7 @@ export function grant({
 }
 
 /** Returns the statement that the cluster issues when a person approves the request that a 409 describes. */
-function statementFor({ resource, action, command, further_actions, covers, summary }, key) {
+export function statementFor({ resource, action, command, further_actions, covers, read_positions, summary }, key) {
   const claims = {
     tenant: "default",
     operation: randomUUID(),
@@ -72,6 +72,7 @@ function statementFor({ resource, action, command, further_actions, covers, summ
     action,
     further_actions,
     covers,
+    read_positions,
   };
   const ofCommand = fingerprint({ ...claims, command });
   if (!summary) return issuer.approval({ ...claims, fingerprint: ofCommand });

@@ -42,7 +42,7 @@ const STYLES = {
   },
 };
 
-function agentOf(request) {
+export function agentOf(request) {
   const user = request.headers ? request.headers["x-user"] : request.req.header("x-user");
   return user?.startsWith("bot") ? user : undefined;
 }
