@@ -90,11 +90,14 @@ export class Guard {
    * silent for 5 s, unless the route is `atomic`. `SET LOCAL ROLE` lasts until the end of the transaction that sets it.
    *
    * @param request - The request that the handler was given, or Hono's context.
-   * @param usual - The application's pool or client of `pg`, or its Sequelize. A single client needs the option
-   * `prepare`. With Sequelize, pass a transaction of the result to each call of a model.
+   * @param usual - The application's pool or client of `pg`, its Sequelize, or its TypeORM data source. A single
+   * client needs the option `prepare`. With Sequelize, pass a transaction of the result to each call of a model.
    * @throws Rejection if an agent is writing to a route that is neither guarded nor listed in `unguarded`.
    */
-  db<Db extends Pool | ClientBase | { connectionManager: object }>(request: object, usual: Db): Db;
+  db<Db extends Pool | ClientBase | { connectionManager: object } | { entityMetadatas: object[] }>(
+    request: object,
+    usual: Db,
+  ): Db;
   /**
    * Does the same for an ORM that takes a pool.
    *

@@ -9,11 +9,12 @@ import { separateBatches } from "./prisma.js";
 import { type Send, withConventions } from "./queries.js";
 import { type Prepare, readOnlyClient, readOnlyPool } from "./read-only.js";
 import { isSequelize, sequelizeOn } from "./sequelize.js";
+import { dataSourceOn, isDataSource } from "./typeorm.js";
 
 const ROLLED_BACK = "the guarded write was not committed, so the tasks of its handler can only read";
 const NEEDS_OPEN =
-  "`guard.db` got neither a pool or client of `pg` nor Sequelize; for another ORM, also pass a function that creates its " +
-  "client on a given pool";
+  "`guard.db` got neither a pool or client of `pg` nor Sequelize or a TypeORM data source; for another ORM, also " +
+  "pass a function that creates its client on a given pool";
 const NEEDS_PREPARE =
   "`guard.db` got a single connection, whose settings, such as a tenant, an agent's transaction does not " +
   "have; set them in the guard's option `prepare`, or pass the pool";
@@ -36,10 +37,10 @@ export class Binding {
   ) {}
 
   /** Runs a hook of the handler's last commit now, or else if and when the guard commits. It writes as a person does. */
-  afterCommit(hook: () => unknown): unknown {
+  afterCommit(hook: () => unknown, onRollback?: () => unknown): unknown {
     if (this.isDurable()) return withMark(undefined, hook);
     this.committed
-      .then((isCommitted) => isCommitted && hook())
+      .then((isCommitted) => (isCommitted ? hook() : onRollback?.()))
       .catch((cause) => logError(new Error("ringfence: an after-commit hook failed", { cause })));
     return undefined;
   }
@@ -149,6 +150,8 @@ export class RequestDatabases {
     }
     separateBatches(usual);
     if (!open && isSequelize(usual)) open = (pool) => sequelizeOn(usual, pool, this.#bindings.get(request)!);
+    if (!open && isDataSource(usual))
+      open = (pool) => dataSourceOn(usual, pool, this.#bindings.get(request)!);
     if (!open && typeof (usual as Partial<Pool>).connect !== "function") throw new TypeError(NEEDS_OPEN);
     // Drizzle has its driver in `$client`.
     const isConnection = "escapeLiteral" in ((usual as { $client?: object }).$client ?? usual);
