@@ -131,7 +131,8 @@ export default function endpoints() {
   test("an approval of an operation does not fit a route with its action", async (t) => {
     const route = { resource: "note/{id}", action: "edit", protected: true };
     const after = (_app, routes) => routes.post("/notes/:id", route, (_req, res) => res.json({}));
-    const { approve, id, mutation, send, url, writer } = await serveGraphql(t, { after });
+    const endpoint = { prefix: "other" };
+    const { approve, id, mutation, send, url, writer } = await serveGraphql(t, { after, endpoint });
     const headers = await writer(["note/**"]);
     const { json } = await send(mutation("b"), headers);
     const approved = { ...approve(json, headers), "content-type": "application/json" };
