@@ -4,7 +4,7 @@ import json
 import sys
 import types
 from collections.abc import Callable
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 import strawberry
@@ -36,7 +36,7 @@ class Result:
         raise ValueError("after the commit")
 
 
-def schema_on(transaction: Transaction) -> strawberry.Schema:
+def schema_on(transaction: Transaction, wrap: Callable[[Any], Any] | None = None) -> strawberry.Schema:
     def edit(id: int, fails: bool = False, password: str = "") -> Result:
         with transaction() as run:
             [(text,)] = run(f"UPDATE notes SET text = text || '!' WHERE id = {id} RETURNING text")
@@ -49,15 +49,16 @@ def schema_on(transaction: Transaction) -> strawberry.Schema:
             return str(next(iter(run(f"SELECT text FROM notes WHERE id = {id}")))[0])
 
     def root(name: str, **resolvers: Any) -> Any:
-        fields = {field: strawberry.field(resolver) for field, resolver in resolvers.items()}
+        fields = {key: strawberry.field(wrap(each) if wrap else each) for key, each in resolvers.items()}
         return strawberry.type(type(name, (), fields))
 
     edits = dict.fromkeys(["edit", "atomic_edit", "reviewed_edit", "login", "unlisted"], edit)
     return strawberry.Schema(root("Query", note=note, edit=edit), root("Mutation", **edits))
 
 
-def serve_with_django(port: str, dsn: str, jwks: str) -> None:
+def serve_with_django(port: str, dsn: str, jwks: str, view_name: str) -> None:
     import uvicorn
+    from asgiref.sync import sync_to_async
     from django.conf import settings
     from django.core.asgi import get_asgi_application
     from django.db import connection, transaction
@@ -75,13 +76,18 @@ def serve_with_django(port: str, dsn: str, jwks: str) -> None:
     from ringfence.guard import django as on_django
     from strawberry.django import views
 
+    is_async = view_name == "AsyncGraphQLView"
+
     @contextmanager
-    def atomic() -> Any:
-        with transaction.atomic(), connection.cursor() as cursor:
+    def statements() -> Any:
+        """The resolvers of the async view use autocommit."""
+        with nullcontext() if is_async else transaction.atomic(), connection.cursor() as cursor:
             yield cursor.execute
 
     guard = Guard(dsn, jwks=json.loads(jwks), agent=agent_of)
-    view = views.GraphQLView.as_view(schema=schema_on(atomic))
+    view = getattr(views, view_name).as_view(
+        schema=schema_on(statements, sync_to_async if is_async else None)
+    )
     patterns = [
         path("graphql", on_django.endpoint(guard, view, OPERATIONS, prefix="note")),
         on_django.discovery,

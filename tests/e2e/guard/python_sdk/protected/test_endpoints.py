@@ -1,5 +1,6 @@
 """One GraphQL server on each framework, with `endpoint` in front of it."""
 
+import asyncio
 import json
 import sys
 from contextlib import ExitStack, contextmanager, suppress
@@ -8,13 +9,15 @@ import fastapi
 import flask
 import httpx
 import pytest
-from psycopg_pool import ConnectionPool
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from ringfence import ConfigurationError
 from ringfence.guard import DISCOVERY_PATH, Operations
 from ringfence.guard import fastapi as on_fastapi
 from ringfence.guard import flask as on_flask
 from ringfence.guard import starlette as on_starlette
-from sqlalchemy import text
+from ringfence.guard.json_rpc import json_rpc
+from sqlalchemy import NullPool, text
+from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse
@@ -30,6 +33,7 @@ from harness.ports import reserve_port
 from harness.process import Process
 from harness.wait import wait_until
 
+from ..library.support import client_of, url_of
 from . import note_schema
 from .note_schema import OPERATIONS, schema_on
 from .signing import approving, holding
@@ -80,9 +84,9 @@ def flask_on_scoped_session(guard, engine, **_):
     return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://localhost")
 
 
-def django(grants, dsn, stack, directory, **_):
+def django(grants, dsn, stack, directory, view="GraphQLView", **_):
     port = reserve_port()
-    command = [sys.executable, "-m", note_schema.__name__, str(port), dsn, json.dumps(grants._jwks())]
+    command = [sys.executable, "-m", note_schema.__name__, str(port), dsn, json.dumps(grants._jwks()), view]
     process = Process(command, directory / "django", cwd=REPOSITORY / "tests/e2e")
     stack.callback(process.kill)
     client = stack.enter_context(httpx.Client(base_url=f"http://127.0.0.1:{port}", trust_env=False))
@@ -205,6 +209,15 @@ def test_discovery_lists_each_write(client):
     ]
 
 
+@pytest.mark.matrix
+def test_an_async_django_view_keeps_what_autocommit_would(grants, shared_dsn, cleanup, tmp_path, note):
+    client = django(grants, shared_dsn, cleanup, tmp_path, "AsyncGraphQLView")
+    headers = after_read(client, note)
+    for outcome in ("created", "replayed"):
+        kept = mutate(client, note, headers, arguments="fails: true")
+        assert (kept.status_code, kept.headers["ringfence-outcome"], note.text) == (200, outcome, "old!")
+
+
 def own_endpoint(guard, engine, handler, failed=None):
     """A server whose only operation is named in a header, and whose handler returns its response."""
 
@@ -259,3 +272,50 @@ def test_nothing_commits_if_failed_raises(guard, engine, note):
         assert note.text == "old"
         divisor = float("inf")
         assert (client.post("/rpc", headers=headers).json(), note.text) == (1, "new")
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("kind", ["engine", "pool"])
+async def test_a_task_that_has_the_connection_finishes_before_the_commit(guard, shared_dsn, note, kind):
+    engine = create_async_engine(url_of(shared_dsn), poolclass=NullPool)
+    pool, has_begun, tasks = AsyncConnectionPool(shared_dsn, min_size=1, open=False), asyncio.Event(), []
+
+    async def append():
+        async with engine.begin() if kind == "engine" else pool.connection() as db:
+            has_begun.set()
+            run = db.exec_driver_sql if kind == "engine" else db.execute
+            await run(f"UPDATE notes SET text = text || '!' WHERE id = {note.id}")
+
+    async def app(scope, receive, send):
+        tasks.append(asyncio.create_task(append()))
+        await has_begun.wait()
+        await JSONResponse({"id": 1, "result": 1})(scope, receive, send)
+
+    methods, database = json_rpc({"append": "edit"}), engine if kind == "engine" else pool
+    served = on_starlette.endpoint(guard, app, "/", methods, prefix="note", database=database)
+    headers = note.headers("note/**", versioned=False) | {POSITION: guard.read_position()}
+    async with pool, client_of(served) as client:
+        response = await client.post("/", json={"id": 1, "method": "append"}, headers=headers)
+        await tasks[0]
+    assert (response.headers["ringfence-outcome"], note.text) == ("created", "old!")
+
+
+@pytest.mark.parametrize(("action", "is_shared"), [("edit", True), ("delete", False)])
+def test_a_command_names_its_route_if_another_endpoint_has_its_action(
+    guard, grants, engine, note, action, is_shared
+):
+    def save(_):
+        with engine.begin() as db:
+            db.exec_driver_sql(f"UPDATE notes SET text = 'new' WHERE id = {note.id}")
+        return JSONResponse({"id": 1, "result": 1})
+
+    app = Starlette(routes=[Route("/a", save, methods=["POST"])])
+    for path, own in (("/a", "edit"), ("/b", action)):
+        methods = json_rpc({"save": {"action": own, "resource": note.resource}})
+        on_starlette.endpoint(guard, app, path, methods, prefix="note", database=engine)
+
+    headers = holding(grants, note.headers(), note.resource)
+    refused = TestClient(app).post("/a", json={"id": 1, "method": "save"}, headers=headers)
+    command = {"operation": "save", "arguments": {}}
+    assert error_of(refused) == (409, "approval_required")
+    assert refused.json()["command"] == ({"body": command, "route": "POST a save"} if is_shared else command)
