@@ -48,7 +48,7 @@ function derive(original: object, members: object): object {
   return Object.create(original, Object.getOwnPropertyDescriptors(members)) as object;
 }
 
-/** A subscriber may send mail after a commit, so it must not learn of one that is only a savepoint, as in a dry run. */
+/** A subscriber may send mail after a commit, so it must not learn of one that is only a savepoint. */
 function adopt(runner: QueryRunner, source: DataSource, binding: Binding): QueryRunner {
   const broadcast = runner.broadcaster.broadcast.bind(runner.broadcaster);
   const afterWrite = (event: string) => {

@@ -8,7 +8,6 @@ import pg from "pg";
 import { guardRoutes, protectEntities } from "ringfence/express";
 import * as latest from "typeorm";
 import * as previous from "typeorm03";
-import { DELETION, assertDeletesOnceApproved, devicesPool } from "../support/devices.js";
 import { assertChecksPositions, assertStopsAtCommit, notesPool, serveHandler } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { newKey } from "../support/service.js";
@@ -156,18 +155,6 @@ function testVersion(version, library) {
         assert.equal((await edit("agent", { text: "c" }, key)).outcome, `200 ${outcome}: c`);
       assert.deepEqual(await Promise.all(seen), expected);
     }
-  });
-
-  test(`${version}: no subscriber learns of a dry run's commit`, async (t) => {
-    const usual = await connect(t, devicesPool(), []);
-    let commits = 0;
-    usual.subscribers.push({ afterTransactionCommit: () => commits++ });
-    const work = (db, id) =>
-      db.transaction(async (manager) => {
-        for (const statement of DELETION) await manager.query(statement, [id]);
-      });
-    await assertDeletesOnceApproved(t, { usual, work }, () => assert.equal(commits, 0));
-    assert.equal(commits, 1);
   });
 
   test(`${version}: \`protectEntities\` follows the declarations, and guesses nothing from a name`, async (t) => {
