@@ -12,6 +12,7 @@ from ringfence import InvalidRequest
 from ringfence._keys.route import Part
 from ringfence._keys.write_keys import MAX_UNSETTLED, Identity, WriteKeys
 from ringfence._request.exchange import KEY, Exchange, key_of
+from ringfence._request.redirects import RedirectTrace
 
 from .support import URL, response_from, vectors
 
@@ -130,10 +131,14 @@ def test_the_limit_is_that_of_the_other_clients():
 
 
 def exchange_with(keys, request, write):
-    with suppress(httpx.ReadError), (exchange := Exchange(keys, request, write.get("lease", "A"))):
+    trace = request.extensions["trace"] = RedirectTrace(request).blocking
+    with suppress(httpx.TransportError), (exchange := Exchange(keys, request, write.get("lease", "A"))):
         exchange.add_key(request)
         if (gets := write["gets"]) == "lost":
             raise httpx.ReadError("lost")
+        if gets == "unsent":
+            trace("connection.connect_tcp.failed", {})
+            raise httpx.ConnectError("unsent")
         received = response_from(
             {"status": gets} if isinstance(gets, int) else {"status": 409, "body": {"error": gets}}
         )
@@ -147,7 +152,7 @@ def test_a_sequence_has_the_keys_of_the_other_clients(keys, case, monkeypatch, c
     seen = []
     for write in case["writes"]:
         headers = {KEY: seen[write["given"] - 1]} if "given" in write else {}
-        request = httpx.Request(case.get("method", "POST"), URL, content=write["body"], headers=headers)
+        request = httpx.Request(case.get("method", "POST"), URL, json=write["body"], headers=headers)
         if "refused" in write:
             with pytest.raises(InvalidRequest) as raised:
                 exchange_with(keys, request, write)

@@ -9,9 +9,18 @@ import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease.js";
 import { Attempt } from "./once/attempt.js";
 import { warnIfBlockedByCaller } from "./once/nesting.js";
+import {
+  isPreparedRead,
+  isRead,
+  type OutgoingRequest,
+  outgoingOf,
+  type ReadTest,
+} from "./request/classify.js";
 import { problemOf } from "./request/evidence.js";
+import { forMcpClient } from "./request/json-rpc.js";
 import {
   type Fetch,
+  type FetchInput,
   isMcp,
   isRequest,
   isWrite,
@@ -24,10 +33,10 @@ import {
 import { readsOf, type WritePositions, WriteReads } from "./request/reads.js";
 import { fetchEachHop } from "./request/redirects.js";
 import { type Adapter, send } from "./request/send.js";
-import { refuseOtherWrite } from "./request/tries.js";
+import { refuseOtherWrite, tries } from "./request/tries.js";
 import { isWaitable } from "./request/verdict.js";
 import type { Rereader, RunWriter } from "./request/writers.js";
-import type { Try } from "./retry/try.js";
+import { Try } from "./retry/try.js";
 import type { Run } from "./run.js";
 
 /** The tries of `retryOnConflict`, by the `fetch` that each has given to its function. */
@@ -47,10 +56,13 @@ export interface FetchOptions {
   /** Whether a step requests that approval. If not, the write gets the guard's `409 approval_required`. Default: true. */
   requestApproval?: boolean;
   /**
-   * Whether every request is a read, such as a search by POST. It then needs no step, is not recorded, and has neither a
+   * Whether a request is a read, such as a search by POST. It then needs no step, is not recorded, and has neither a
    * grant nor a key, so a guarded write route rejects it. Default: false.
+   *
+   * A function, such as `isGraphqlRead` or that of `mcpReads`, decides for each request other than a GET, HEAD or OPTIONS.
+   * The `fetch` then also works inside `Lease.retryOnConflict`, so that a client can stay connected.
    */
-  read?: boolean;
+  read?: boolean | ((request: OutgoingRequest) => boolean);
   /**
    * Makes the function one try of one task. Pass the IDs from `resourcesToRead` for all earlier tries, at first none.
    * Once the function has read such a resource at its own URL, its writes are checked against that read. They also
@@ -93,6 +105,7 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
  * the equal write throws `InvalidRequest` unsent. Send it with that error's `key` to retry, or with a new key.
+ * JSON-RPC calls are compared without their `id` and `_meta`.
  * With an attempt, every call has the attempt's key, so make one write in each run-once function.
  *
  * A request with another tenant header, such as `X-Tenant`, is a new write. One with another shard, region or host
@@ -118,8 +131,8 @@ export function guardFetch(
 ): Fetch {
   rejectUnknown(rest);
   checkDuration("waitMs", waitMs);
-  const [holder, current] = holderOf(source);
-  if (current && rereads !== undefined)
+  const [holder, given] = holderOf(source);
+  if (given && rereads !== undefined)
     throw new TypeError("`retryOnConflict` counts every read of its function; remove `rereads`");
   const lease = holder instanceof Attempt ? holder.lease : holder;
   // A plain object can stand in for a lease or a run.
@@ -127,7 +140,7 @@ export function guardFetch(
   const worker = holder instanceof Lease ? holder.worker : undefined;
   const reads = readsOf(lease.run ?? lease);
   const rereader = rereads === undefined ? undefined : rereaderOf(reads.writers, rereads);
-  const adapterOf = (positions?: WritePositions): Adapter => ({
+  const adapterOf = (current?: Try, positions?: WritePositions): Adapter => ({
     isGateway: false,
     approvalWaitMs: requestApproval ? waitMs : undefined,
     fetch,
@@ -148,33 +161,39 @@ export function guardFetch(
     },
   });
 
-  return async (input, init) => {
-    noteRequest();
-    const job = lease.run?.worker;
-    if (job?.moves.isDeclared) job.checkAddress(isRequest(input) ? input.url : String(input));
+  const callerOf = () => ({ rereader, step: runningStep(lease.run)?.reads });
+  const currentTry = () => given ?? (typeof read === "function" ? enclosingTry(lease.run) : undefined);
 
-    const [method, caller] = [methodOf(input, init), { rereader, step: runningStep(lease.run)?.reads }];
-    if (read || READS.includes(method)) {
-      const headers = readHeaders(init?.headers ?? (isRequest(input) ? input.headers : {}), read);
-      const [first, began] = [isRequest(input) ? input.url : String(input), reads.copies.tick()];
-      const reader = current ? caller : reads.beginRead(caller);
-      return fetchEachHop(fetch, input, { ...init, headers }, (url, response, isLast) => {
-        observers.getStore()?.onResponse(method, isLast ? first : url, response, false);
-        if (current) current.noteRead(url, response, began);
-        else reads.noteRead(url, response, reader, began);
-      });
-    }
-    init = withHeaders(init);
+  const sendRead: Fetch = (input, init) => {
+    const [method, enclosing] = [methodOf(input, init), currentTry()];
+    const current = given ?? (enclosing?.hasEnded ? undefined : enclosing);
+    const isQuery = typeof read === "function" && !READS.includes(method);
+    const headers = readHeaders(
+      init?.headers ?? (isRequest(input) ? input.headers : {}),
+      read === true || isQuery,
+    );
+    const [first, began] = [isRequest(input) ? input.url : String(input), reads.copies.tick()];
+    const reader = current ? {} : reads.beginRead({ ...callerOf(), isQuery });
+    return fetchEachHop(fetch, input, { ...init, headers }, (url, response, isLast) => {
+      observers.getStore()?.onResponse(method, isLast ? first : url, response, false);
+      if (current) current.noteRead(url, response, began);
+      else reads.noteRead(url, response, reader, began);
+    });
+  };
+
+  const sendWrite: SendWrite = async (input, init, prepared) => {
+    const [current, caller] = [currentTry(), callerOf()];
     const mayWrite = isWrite(input, init);
     if (mayWrite) checkStepRun(lease.run);
     if (mayWrite && !current) refuseOtherWrite(lease.run);
+    if (read && !current) reads.unjoinedWrites++;
     const attempt = worker?.runOnceAttempt;
     const isRecorded = worker && !attempt && mayWrite;
     // A tool call has the positions of its conversation.
     const positions = observers.getStore()
       ? undefined
       : (current?.newWrite() ?? new WriteReads(reads, caller));
-    const adapter = adapterOf(positions);
+    const adapter = adapterOf(current, positions);
 
     const write = async (preparing: Promise<Prepared>) => {
       if (isRecorded) return worker.write(adapter, preparing);
@@ -182,12 +201,51 @@ export function guardFetch(
       for (const header of Object.entries(headersOf(attempt ?? holder))) request.init.headers.set(...header);
       return withKey(keys, adapter, request, () => adapter.send(request));
     };
-    const sending = releasing(afterFreeze(lease, prepare(input, init)), (preparing) =>
+    const sending = releasing(afterFreeze(lease, prepared ?? prepare(input, init)), (preparing) =>
       current && mayWrite ? current.write(false, preparing, write) : write(preparing),
     );
     positions?.end(await sending.catch((error: unknown) => positions.noteFailure(error)));
-    return sending;
+    return read && isMcp(input, init) ? forMcpClient(await sending) : sending;
   };
+
+  return async (input, init) => {
+    noteRequest();
+    const job = lease.run?.worker;
+    if (job?.moves.isDeclared) job.checkAddress(isRequest(input) ? input.url : String(input));
+
+    if (READS.includes(methodOf(input, init))) return sendRead(input, init);
+    init = withHeaders(init);
+    if (typeof read !== "function") return read ? sendRead(input, init) : sendWrite(input, init);
+    const outgoing = outgoingOf(input, init);
+    if (outgoing) return isRead(read, outgoing) ? sendRead(input, init) : sendWrite(input, init);
+
+    const deciding = sendAfterBody(read, input, init, sendRead, sendWrite);
+    for (const each of [runningStep(lease.run), currentTry()]) each?.waitFor(deciding);
+    return (await deciding).sending;
+  };
+}
+
+type SendWrite = (input: FetchInput, init?: RequestInit, prepared?: Promise<Prepared>) => Promise<Response>;
+
+/** Reads a body for the function of `read`. Settles once the request has begun as a read or as a write. */
+async function sendAfterBody(
+  test: ReadTest,
+  input: FetchInput,
+  init: RequestInit | undefined,
+  sendRead: Fetch,
+  sendWrite: SendWrite,
+): Promise<{ sending: Promise<Response> }> {
+  const preparing = prepare(input, init);
+  const request = await preparing.catch(() => undefined);
+  if (!request || !isPreparedRead(test, request)) return { sending: sendWrite(input, init, preparing) };
+  const redirect = init?.redirect ?? (isRequest(input) ? input.redirect : "follow");
+  return { sending: sendRead(request.url, { ...request.init, redirect }) };
+}
+
+/** Returns the try of this run that has led to the caller. If it has ended, it refuses a write. */
+function enclosingTry(run: Run | undefined): Try | undefined {
+  const current = tries.getStore();
+  return current instanceof Try && current.lease.run === run ? current : undefined;
 }
 
 /**

@@ -81,7 +81,7 @@ export class Run extends Api {
   ): Promise<T | Lease> {
     if (typeof options === "function") return this.lease(scopes, {}, options);
     const lease = new Lease(this, this.#holder, ...(await this.#holder.acquire(scopes, options)));
-    this.#keys.noteLease();
+    this.#keys.noteLease(lease.id);
     try {
       // The work can have an effect that no guard sees. The lease is held meanwhile, so that callers keep their order.
       if (lease.isFrozen) await lease.waitWhileFrozen({ signal: options.signal });

@@ -20,4 +20,5 @@ import "./client/positions.js";
 import "./client/remembered-reads.js";
 import "./client/parallel-tasks.js";
 import "./client/conflicts.js";
+import "./client/endpoints.js";
 import "./client/failover.js";

@@ -6,6 +6,9 @@ import { ApprovalDenied, fromProblem, RingfenceError } from "../dist/common/erro
 import { claimFor, obtain } from "../dist/job/approval.js";
 import { lookUp } from "../dist/job/lookup.js";
 import { MAX_OPEN, WriteKeys } from "../dist/keys/writes.js";
+import { isGraphqlRead } from "../dist/request/graphql.js";
+import { mcpReads } from "../dist/request/json-rpc.js";
+import { markUnsent } from "../dist/request/evidence.js";
 import { keyOf, prepare } from "../dist/request/prepare.js";
 import { CODES } from "../dist/request/proof-table.js";
 import { verdictOf } from "../dist/request/verdict.js";
@@ -73,11 +76,13 @@ it("keeps a lost write's key after a gateway's read by POST, but not after its w
 
 describeVectors("the keys", "write-keys", async ({ method = "POST", limit, writes, evicted = [] }, t) => {
   const [keys, seen, warn] = [new WriteKeys(limit), [], t.mock.method(console, "warn", () => {})];
-  for (const { body, lease = "A", given, gets, key, refused } of writes) {
+  for (const { body, lease = "A", by_run, given, gets, key, refused } of writes) {
     const headers = given ? { "Idempotency-Key": seen[given - 1] } : {};
-    const request = await prepare(TARGET, { method, body, headers });
-    const sending = keys.send({ lease: { id: lease } }, request, async () => {
+    const request = await prepare(TARGET, { method, body: JSON.stringify(body), headers });
+    keys.noteLease(lease);
+    const sending = keys.send({ lease: by_run ? undefined : { id: lease } }, request, async () => {
       if (gets === "lost") throw new Error("lost");
+      if (gets === "unsent") throw markUnsent(new Error("unsent"));
       return responseFrom(
         typeof gets === "number" ? { status: gets } : { status: 409, body: { error: gets } },
       );
@@ -87,7 +92,7 @@ describeVectors("the keys", "write-keys", async ({ method = "POST", limit, write
       continue;
     }
 
-    await (gets === "lost" ? assert.rejects(sending, /lost/) : sending);
+    await (["lost", "unsent"].includes(gets) ? assert.rejects(sending, { message: gets }) : sending);
     if (!seen.includes(keyOf(request))) seen.push(keyOf(request));
     assert.equal(seen.indexOf(keyOf(request)) + 1, key);
   }
@@ -95,6 +100,26 @@ describeVectors("the keys", "write-keys", async ({ method = "POST", limit, write
     ({ arguments: [text] }) => seen.findIndex((key) => text.includes(key)) + 1,
   );
   assert.deepEqual(warned, evicted);
+});
+
+describeVectors(
+  "the kind of a request",
+  "read-requests",
+  ({ protocol, method = "POST", headers, body, is_read }) => {
+    const test = protocol === "mcp" ? mcpReads(["show"]) : isGraphqlRead;
+    assert.equal(
+      test({ method, url: TARGET, headers: new Headers(headers), body: JSON.stringify(body) ?? "" }),
+      is_read,
+    );
+  },
+);
+
+it("tells apart JSON-RPC calls whose numbers differ beyond a double's precision", async () => {
+  const body = (last) => `{"jsonrpc":"2.0","method":"pay","params":[900719925474099${last}]}`;
+  const [one, other] = await Promise.all(
+    [2, 3].map((last) => prepare(TARGET, { method: "POST", body: body(last) })),
+  );
+  assert.notEqual(one.digest, other.digest);
 });
 
 describeVectors("a lookup", "lookups", async ({ failure, result, ...response }) => {

@@ -1,6 +1,6 @@
 """`auth=` objects. httpx and httpx2 use their flow methods, and requests calls them."""
 
-from collections.abc import AsyncGenerator, Generator, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +21,7 @@ from ._lease.step_context import RUNNING_STEPS, current_step, refuse, refuse_unn
 from ._lease.view import LeaseView
 from ._request.attempt import CURRENT, Attempt, current_attempt
 from ._request.bodies import keep_async_body, keep_body
+from ._request.classify import OutgoingRequest, is_read
 from ._request.exchange import (
     KEY,
     READS,
@@ -37,6 +38,7 @@ from ._request.grants import async_with_renewals, with_renewals
 from ._request.hooks import ahead_of_hooks, async_ahead_of_hooks
 from ._request.invocation import CALL, Invocation, InvokedWrite, reading_invocation, writing_invocation
 from ._request.lost_responses import resend_if_lost
+from ._request.mcp_client import failing_one_call, for_mcp_client, is_mcp
 from ._request.reads import RunReads, WriteReads, has_own_condition, location_of, reads_of, rereader_of
 from ._request.redirects import RedirectTrace, hops_of, strip_on_redirect
 from ._request.relay import tick
@@ -90,7 +92,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     directly is its retry, and gets its key. After another write or under another lease, an equal request
     raises `InvalidRequest` and is not sent: set `Idempotency-Key` to the error's `key` to retry, or to a new
     value to write again. To compare requests without their own key, a file is read twice, and any other
-    stream over 1 MiB is copied to a temporary file.
+    stream over 1 MiB is copied to a temporary file. JSON-RPC calls are compared without `id` and `_meta`.
 
     A request with another tenant header, such as `X-Tenant`, is a new write. One with another shard, region
     or host header, or another value of one that a job lists in `routing`, raises `InvalidRequest`. One with
@@ -111,8 +113,10 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             `ApprovalPending`, and a denied one raises `ApprovalDenied`.
         request_approval: Whether a step requests that approval. If not, the write gets the guard's
             `409 approval_required`.
-        read: Whether every request is a read, such as a search by POST. It then needs no step, is not
-            recorded, and has neither a grant nor a key, so a guarded write route rejects it.
+        read: Whether a request is a read, such as a search by POST. It then needs no step, is not
+            recorded, and has neither a grant nor a key, so a guarded write route rejects it. A function,
+            such as `is_graphql_read` or that of `mcp_reads`, decides for each request other than a GET, HEAD
+            or OPTIONS. One with a streamed body is a write.
         rereads: Makes the auth one task, in whichever threads or tasks its calls run. Its writes conflict
             with the run's other writes. Pass `[]`, or IDs from `resources_to_read`: its next direct read of
             each then counts for all of its writes.
@@ -125,10 +129,11 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         name: str | None = None,
         wait: Duration = 0,
         request_approval: bool = True,
-        read: bool = False,
+        read: bool | Callable[[OutgoingRequest], bool] = False,
         rereads: Iterable[str] | None = None,
     ) -> None:
-        self._only_reads = read
+        self._read_test = read if callable(read) else None
+        self._only_reads = bool(read) and not self._read_test
         self._rereader = None if rereads is None else rereader_of(rereads)
         self._source, self._name, wait_s = source, name, seconds("wait", wait)
         self._approval_wait_s = wait_s if request_approval else None
@@ -195,8 +200,17 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         """The page to which a write redirects is a read."""
         self._remember((hop for hop in hops_of(request, response) if hop.request.method in READS), tick())
 
+    def _classify(self, request: Any) -> None:
+        """Call the function of `read` once. Its decision is in a header, which also follows a redirect."""
+        if self._read_test and request.method not in READS:
+            request.headers.pop(_READ, None)
+            if is_read(self._read_test, request):
+                request.headers[_READ] = "true"
+                request.headers.pop(KEY, None)
+
     def _is_read(self, request: Any) -> bool:
-        return self._only_reads or request.method in READS
+        is_query = self._read_test is not None and _READ in request.headers
+        return self._only_reads or is_query or request.method in READS
 
     def _mark_read(self, request: Any) -> None:
         self._check_address(self._lease_if_any(), request)
@@ -235,6 +249,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
                 exchange.reads = WriteReads(
                     reads, request, self._rereader, has_kept_body, invocation, invoked
                 )
+        if self._read_test and not invocation:
+            reads_of(lease.run).unjoined_writes += 1
         exchange.count_in(self._writes, lease.run.writes)
         return exchange
 
@@ -262,6 +278,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         """Authorize a request of an httpx `Client`."""
+        self._classify(request)
         flow = self._sync_flow(request)
         return ahead_of_hooks(flow if self._is_read(request) else with_renewals(flow, self._current_lease()))
 
@@ -279,9 +296,13 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         """Authorize a request of an httpx `AsyncClient`."""
+        self._classify(request)
         flow = self._async_flow(request)
         if not self._is_read(request):
-            flow = async_with_renewals(flow, self._current_lease())
+            with failing_one_call(request):
+                flow = async_with_renewals(flow, self._current_lease())
+            if self._read_test and is_mcp(request):
+                flow = for_mcp_client(request, flow)
         return async_ahead_of_hooks(flow)
 
     async def _async_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
@@ -311,6 +332,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     def __call__(self, request: Any) -> Any:
         note_request()
+        self._classify(request)
         if not self._is_read(request):
             block(wait_while_frozen(self._current_lease(), blocking=True))
             self._authorize(request).follow_prepared(request)
@@ -455,6 +477,9 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
 
     def _sync_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         self._gateway.require(request.url)
+        # In a job, the cluster knows whether the gateway has got a write.
+        if not self._run.job:
+            request.extensions["trace"] = RedirectTrace(request).blocking
         exchange = self._authorize(request)
         resends = Resends(self._run, self._wait_s)
         with exchange:
@@ -472,6 +497,8 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
 
     async def _async_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
         self._gateway.require(request.url)
+        if not self._run.job:
+            request.extensions["trace"] = RedirectTrace(request).awaiting
         if self._needs_body(request):
             await keep_async_body(request)
         exchange = self._authorize(request)

@@ -163,6 +163,11 @@ export class StepCall {
     }
   }
 
+  /** Keeps the step from ending before a request is known to be a read or its write. */
+  waitFor(deciding: Promise<unknown>): void {
+    this.#queue = Promise.allSettled([this.#queue, deciding]);
+  }
+
   /** Lets the step finish without a write, if `retryOnConflict` decides on none after a conflict. */
   dropRejection(request: Prepared): void {
     this.#failures = this.#failures.filter((each) => each.request !== request);

@@ -22,7 +22,7 @@ interface Identity {
   /** All routing headers, including those of the tenant. */
   route: string;
   name?: string;
-  /** The ID of the adapter's lease, if it was given one. */
+  /** The ID of the adapter's lease, or else of the run's latest. A run-once function has none, as it names its write. */
   lease?: string;
 }
 
@@ -32,7 +32,6 @@ interface OpenWrite extends Identity {
   mayHaveEffect: boolean;
   /** The number of writes that began after this one had failed, and that may have taken effect. */
   laterWrites: number;
-  hasLaterLease: boolean;
 }
 
 /**
@@ -45,6 +44,7 @@ interface OpenWrite extends Identity {
 export class WriteKeys {
   /** The writes without an outcome that are not in flight, oldest first. */
   readonly #open = new Set<OpenWrite>();
+  #latestLease?: string;
 
   constructor(private readonly limit = MAX_OPEN) {}
 
@@ -56,7 +56,7 @@ export class WriteKeys {
     chooseKey?: () => string | undefined,
     declared?: Declared,
   ): Promise<Response> {
-    const [given, identity] = [keyOf(request), identityOf(adapter, request, declared)];
+    const [given, identity] = [keyOf(request), identityOf(adapter, request, declared, this.#latestLease)];
     const fixed = given ?? request.sharedKey;
     const earlier =
       fixed === undefined ? this.#takeRetried(identity, request) : this.#take(({ key }) => key === fixed);
@@ -93,7 +93,6 @@ export class WriteKeys {
           key,
           mayHaveEffect: verdict.key === "open",
           laterWrites: 0,
-          hasLaterLease: false,
         });
     }
   }
@@ -111,8 +110,8 @@ export class WriteKeys {
   }
 
   /** Notes that the run has acquired a lease, before which another holder may have written. */
-  noteLease(): void {
-    for (const open of this.#open) open.hasLaterLease = true;
+  noteLease(id: string): void {
+    this.#latestLease = id;
   }
 
   #takeRetried(identity: Identity, request: Prepared): OpenWrite | undefined {
@@ -157,21 +156,31 @@ export class WriteKeys {
 function identityOf(
   { name, lease }: Adapter,
   { url, digest, init }: Prepared,
-  declared?: Declared,
+  declared: Declared | undefined,
+  latestLease: string | undefined,
 ): Identity {
   const { method, headers } = init;
   const { pathname, search } = new URL(url);
   // Equal writes of two run-once functions are separate effects.
-  const series = `${invocations.getStore()?.attempt.key ?? ""} ${method} ${pathname}${search}`.trimStart();
+  const operation = invocations.getStore()?.attempt.key;
+  const series = `${operation ?? ""} ${method} ${pathname}${search}`.trimStart();
   const parts = counted(partsOf(url, headers, declared), declared ?? []);
   const [tenant, route] = [JSON.stringify(parts.filter(isTenant)), JSON.stringify(parts)];
-  return { url, method, series, digest, tenant, route, name, lease: lease?.id };
+  return {
+    url,
+    method,
+    series,
+    digest,
+    tenant,
+    route,
+    name,
+    lease: operation ? undefined : (lease?.id ?? latestLease),
+  };
 }
 
 /** Returns whether a write that equals an open one could be either its retry or a new action. */
 function isAmbiguous(open: OpenWrite, { lease, name }: Identity): boolean {
-  const hasOtherLease = lease && open.lease ? lease !== open.lease : open.hasLaterLease;
-  return open.mayHaveEffect && (open.laterWrites > 0 || hasOtherLease || name !== open.name);
+  return open.mayHaveEffect && (open.laterWrites > 0 || lease !== open.lease || name !== open.name);
 }
 
 function needsKey(request: Prepared, key: string): InvalidRequest {

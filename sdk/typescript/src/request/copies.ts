@@ -7,6 +7,9 @@
  *
  * The order cannot tell a task's second save of one copy from that of the task which has read since. The reads in a
  * write's async context can, so a resource is also shared once a write's read precedes a write from another copy.
+ *
+ * The URL of an endpoint stands for all of its resources, so counting its reads would make one task conflict with itself.
+ * A write there is only shared if it overlaps another, or if its read precedes a write from another copy.
  */
 import { put, urlsAbove } from "./actions.js";
 import type { CopyFacts, DirectRead } from "./remembered.js";
@@ -25,6 +28,28 @@ class Copies {
   /** The read in the async context of the last write. */
   writtenFrom?: Copy;
   isShared = false;
+}
+
+/** The copies from a URL that serves both queries and mutations. */
+class EndpointCopies extends Copies {
+  /** The moment of the read behind the last write that has ended. */
+  #lastRead?: number;
+  /** The moment at which the last write from any other read ended. */
+  #otherWrittenAt = 0;
+
+  /** `readAt` is the moment at which the read behind the write began, if that is known. */
+  beginWrite(readAt: number | undefined, tick: () => number): CopyWrite {
+    const writtenAt = readAt === this.#lastRead ? this.#otherWrittenAt : this.writtenAt;
+    const isShared = this.writing > 0 || (readAt ?? Infinity) < writtenAt;
+    this.writing++;
+
+    const end = () => {
+      this.writing--;
+      if (readAt !== this.#lastRead) [this.#lastRead, this.#otherWrittenAt] = [readAt, this.writtenAt];
+      this.writtenAt = tick();
+    };
+    return { isShared, end };
+  }
 }
 
 /** One read of a resource, and the moment at which it began. */
@@ -51,6 +76,7 @@ export interface CopyWrite extends CopyFacts {
 export class RunCopies {
   readonly #byUrl = new Map<string, Copies>();
   readonly #byResource = new Map<string, Copies>();
+  readonly #endpoints = new Map<string, EndpointCopies>();
   /** The writes that have not ended, and whose resource is not known yet. */
   readonly #unnamedWrites = new Set<{ url: string }>();
   #hasHadTwoCopies = false;
@@ -86,6 +112,14 @@ export class RunCopies {
     return { of: copies, began };
   }
 
+  /** Takes note of a read that has the method of a write. */
+  noteQuery(url: string, began: number, step?: StepCopies): Copy {
+    const copies = this.#endpoints.get(url) ?? new EndpointCopies();
+    put(this.#endpoints, url, copies);
+    if ((step?.firstReads.get(copies) ?? 0) <= copies.writtenAt) step?.firstReads.set(copies, began);
+    return { of: copies, began };
+  }
+
   /**
    * `ownCopies` is 0 for a function with `rereads`, whose reads are not counted here, and otherwise 1. `inContext` has the
    * reads that precede the write in its async context, oldest first.
@@ -97,6 +131,13 @@ export class RunCopies {
     step?: StepCopies,
     inContext: readonly Copy[] = [],
   ): CopyWrite {
+    const endpoint = this.#endpoints.get(url);
+    if (endpoint) {
+      const readAt =
+        step?.firstReads.get(endpoint) ?? inContext.findLast((each) => each.of === endpoint)?.began;
+      return endpoint.beginWrite(readAt, () => this.tick());
+    }
+
     const [copies, began] = [this.#byUrl.get(url) ?? new Copies(), this.tick()];
     put(this.#byUrl, url, copies);
 

@@ -2,6 +2,7 @@
 import { types } from "node:util";
 import { parseJson } from "../transport/wire.js";
 import { RequestDigest } from "./digest.js";
+import { withoutIds } from "./json-rpc.js";
 import { Spool } from "./spool.js";
 import { parseUrl } from "./url.js";
 
@@ -36,16 +37,17 @@ export async function prepare(input: FetchInput, init?: RequestInit): Promise<Pr
     headers.set("Content-Type", "text/plain;charset=UTF-8");
 
   const signal = init?.signal ?? (isRequest(input) ? input.signal : undefined);
-  const digest = new RequestDigest(request);
   signal?.throwIfAborted();
 
   let body: ArrayBuffer | Spool | null = null;
+  let streamed: RequestDigest | undefined;
   if (isInMemory(init?.body)) {
     body = text === undefined ? await request.arrayBuffer() : new TextEncoder().encode(text).buffer;
-    digest.update(new Uint8Array(body));
   } else if (request.body) {
-    body = await Spool.collect(digested(request.body, digest, signal));
+    body = await Spool.collect(digested(request.body, (streamed = new RequestDigest(request)), signal));
   }
+  const digest = body instanceof Spool ? streamed! : new RequestDigest(request);
+  if (types.isArrayBuffer(body)) digest.update(withoutIds(body));
 
   // Following a redirect would forward the grant to any host.
   const prepared: Prepared["init"] = { ...init, method, headers, body, signal, redirect: "manual" };
@@ -82,7 +84,7 @@ export function isMcp(input: FetchInput, init?: RequestInit): boolean {
   return headers.has("MCP-Protocol-Version") || headers.has("Mcp-Session-Id");
 }
 
-function headersOf(input: FetchInput, init?: RequestInit): Headers {
+export function headersOf(input: FetchInput, init?: RequestInit): Headers {
   if (init?.headers instanceof Headers) return init.headers;
   return new Headers(init?.headers ?? (isRequest(input) ? [...input.headers] : []));
 }

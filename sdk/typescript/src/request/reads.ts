@@ -71,6 +71,8 @@ export interface Caller {
   step?: StepReads;
   /** Collects what a read without either has shown. */
   mark?: MarkedRead;
+  /** Whether the function of `read` has found the request to be a read. */
+  isQuery?: boolean;
 }
 
 /** A program's stub for `fetch` can return a read without headers. */
@@ -93,6 +95,8 @@ export class RunReads {
   readonly copies = new RunCopies();
   /** Those of all callers without `rereads`, which count as one task. */
   readonly actions = new Actions();
+  /** The number of writes outside `retryOnConflict` from callers that would have joined it. */
+  unjoinedWrites = 0;
 
   newReader(): Reader {
     return new Reader(this.writers.writer, this.actions);
@@ -114,12 +118,12 @@ export class RunReads {
 
   /** Call this before the read's first `await`. */
   beginRead(caller: Caller): Caller {
-    return caller.rereader || caller.step ? caller : { mark: markRead(this) };
+    return caller.rereader || caller.step ? caller : { ...caller, mark: markRead(this) };
   }
 
   /** `began` is the moment of the request, from `copies.tick`. */
-  noteRead(address: string, response: Response, { rereader, step, mark }: Caller, began: number): void {
-    const read = positionsIn(response);
+  noteRead(address: string, response: Response, caller: Caller, began: number): void {
+    const [read, { rereader, step, mark }] = [positionsIn(response), caller];
     if (read.isEmpty || !URL.canParse(address)) return;
     const [{ origin, pathname }, direct] = [parseUrl(address), directReads(read)];
     const url = urlOf(origin, pathname);
@@ -131,7 +135,10 @@ export class RunReads {
     };
     for (const each of direct) mark?.shown.set(...each);
     if (rereader) rereader.hasRead = true;
-    else if (direct.size === 0) noteCopy("");
+    else if (caller.isQuery) {
+      const copy = this.copies.noteQuery(url, began, step?.copies);
+      mark?.copies.push(copy);
+    } else if (direct.size === 0) noteCopy("");
     else for (const each of direct) noteCopy(...each);
     if ((rereader ?? this).actions.noteRead(url) && !rereader) step?.readUrls.push(url);
     const events = (rereader ?? this).actions.noteShown(url, [...direct.keys()]);

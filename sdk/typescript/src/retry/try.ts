@@ -1,6 +1,6 @@
 /** One call of the function that `retryOnConflict` repeats. It has its own reads and writer ID, and at most one write. */
 import { randomBytes } from "node:crypto";
-import { AlreadyWritten, InvalidRequest, OutcomeUnknown, StepError } from "../common/errors.js";
+import { AlreadyWritten, InvalidRequest, OutcomeUnknown, StepError, warnOnce } from "../common/errors.js";
 import { copyOf } from "../job/responses.js";
 import type { StepCall } from "../job/step.js";
 import type { Lease } from "../lease.js";
@@ -41,6 +41,7 @@ export class Try implements RunningTry {
   readonly #run: RunReads;
   /** A service without read positions can still have given an ETag. */
   #hasRead = false;
+  readonly #unjoinedWritesBefore: number;
   #final?: Final;
   #mayHaveWritten = false;
   #isWriting = false;
@@ -54,6 +55,7 @@ export class Try implements RunningTry {
     public sharedKey: string | undefined,
   ) {
     this.#run = readsOf(lease.run);
+    this.#unjoinedWritesBefore = this.#run.unjoinedWrites;
   }
 
   /** The value of `Ringfence-Call`, by which a gateway recognizes the requests of this try. */
@@ -74,10 +76,22 @@ export class Try implements RunningTry {
     this.#run.remembered.noteRead(origin, pathname, read);
   }
 
+  /** Keeps the try from ending before a request is known to be a read or its write. */
+  waitFor(deciding: Promise<unknown>): void {
+    this.#pending = Promise.allSettled([this.#pending, deciding]);
+  }
+
   /** Waits for any write that the function has not awaited. */
   async end(): Promise<void> {
     for (let awaited; awaited !== this.#pending;) await (awaited = this.#pending);
     this.hasEnded = true;
+
+    // Such a write can also be another task's, so it is not refused. It has the run's oldest position.
+    if (!this.#hasRead && !this.#pending && this.#run.unjoinedWrites > this.#unjoinedWritesBefore)
+      warnOnce(
+        "the function of `retryOnConflict` has made no request while its run has written, so no conflict is retried",
+        "if its client sends from a queue, create that client inside the function, with the `fetch` that it is given",
+      );
   }
 
   /** Calls `send` with a request that may be a write, unless it would be the second. */

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._common.io import AsyncIo, BlockingIo
-from .._common.log import log
+from .._common.log import log, warn_once
 from .._lease.invocation_context import CURRENT_INVOCATION, refuse_in_invocation, refuse_mistake
 from .._lease.lease import LeaseState
 from .._lease.step_context import current_step, step_of
@@ -83,6 +83,7 @@ async def _invoke(invocation: Invocation, function: Callable[[], Any]) -> tuple[
     io, reads = BlockingIo() if invocation.lease.blocking else AsyncIo(), reads_of(invocation.lease.run)
     with reads.lock:
         reads.invocations.add(invocation)
+        unjoined_writes = reads.unjoined_writes
     try:
         with setting(CURRENT_INVOCATION, invocation):
             return await io.call(function), None
@@ -94,6 +95,13 @@ async def _invoke(invocation: Invocation, function: Callable[[], Any]) -> tuple[
         invocation.is_running = False
         with reads.lock:
             reads.invocations.discard(invocation)
+
+        # Such a write can also be another task's, so it is not refused. It has the run's oldest position.
+        if not (invocation.has_read or invocation.writes) and reads.unjoined_writes > unjoined_writes:
+            warn_once(
+                "the function of `retry_on_conflict` has made no request while its run has written, so no "
+                "conflict is retried; if its client sends from another task, connect it inside the function"
+            )
 
 
 def _last_write(invocation: Invocation, error: Exception | None) -> InvokedWrite | None:

@@ -21,6 +21,7 @@ from .._request.bodies import is_repeatable
 from .._request.evidence import evidence_in
 from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
 from .._request.header_budget import fit_headers
+from .._request.mcp_client import is_mcp
 from .._request.redirects import trace_of
 from .._request.responses import (
     code_of,
@@ -602,8 +603,7 @@ def exchange_for(
     name: str | None,
     approval_wait_s: float | None = None,
 ) -> JobExchange:
-    is_mcp = "MCP-Protocol-Version" in request.headers or "Mcp-Session-Id" in request.headers
-    if is_gateway and is_mcp and not job.is_resumed:
+    if is_gateway and is_mcp(request) and not job.is_resumed:
         return McpExchange(job, request, is_gateway)
     if step:
         return StepExchange(step, request, is_gateway, approval_wait_s)

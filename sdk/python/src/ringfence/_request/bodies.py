@@ -8,6 +8,8 @@ import weakref
 from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Any
 
+from .json_rpc import without_ids
+
 MAX_MEMORY_BYTES = 1 << 20
 CHUNK_BYTES = 64 << 10
 _KEPT = "ringfence_body"
@@ -124,11 +126,20 @@ def _chunks(request: Any) -> Iterable[bytes]:
     return [body.encode() if isinstance(body, str) else bytes(body or b"")]
 
 
+def body_in_memory(request: Any) -> bytes | None:
+    """Return `None` for a file, a stream or a form of httpx."""
+    if hasattr(request, "stream"):
+        return b"".join(request.stream) if type(request.stream).__name__ == "ByteStream" else None
+    is_in_memory = is_repeatable(request) and not isinstance(request.body, _FileBody)
+    return b"".join(_chunks(request)) if is_in_memory else None
+
+
 def body_digest(request: Any) -> str:
-    """Return the digest of a repeatable body, without the random boundary of a form."""
+    """Return the digest of a repeatable body, without the boundary of a form or the ID of a JSON-RPC call."""
     match = re.search(r'boundary="?([^";]+)', str(request.headers.get("Content-Type")))
     boundary, digest, rest = match[1].encode() if match else b"", hashlib.sha256(), b""
-    for chunk in _chunks(request):
+    body = body_in_memory(request)
+    for chunk in _chunks(request) if body is None else [without_ids(body)]:
         if boundary:
             # The end is held back, because a boundary can span two chunks.
             chunk = (rest + chunk).replace(boundary, b"")

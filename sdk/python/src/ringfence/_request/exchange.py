@@ -23,6 +23,7 @@ from .evidence import earlier_copy_of, evidence_in
 from .grants import GrantRenewals
 from .invocation import InvokedWrite
 from .reads import WriteReads
+from .redirects import trace_of
 from .responses import (
     READ_POSITION,
     code_of,
@@ -78,6 +79,7 @@ class Exchange:
         """Set in a job, whose worker can declare further names."""
         self._write: Write | None = None
         self._key_state: KeyState | None = None
+        self._trace = trace_of(request)
         self._overtakes = False
         self._overtaken: list[Write] = []
         self._counters: tuple[Writes | None, ...] | None = None
@@ -190,8 +192,13 @@ class Exchange:
 
     def __exit__(self, *_: object) -> None:
         self._note_flight(lambda: False)
-        if not self._key_state:
-            self._report("open")
+        if self._key_state:
+            return
+        is_unsent = self._trace and self._trace.is_unsent
+        if is_unsent:
+            self._keys.retract(self._overtaken)
+        has_lost_copy = self._write and self._write.earlier == "lost"
+        self._report("pending" if is_unsent and not has_lost_copy else "open")
 
     def settle(self, response: Any) -> None:
         self._note_flight(lambda: False)

@@ -21,6 +21,7 @@ from .evidence import note_earlier_copy
 from .exchange import KEY, Exchange, exchange_of, key_of
 from .grants import GRANT, may_need_renewal, renew_grant
 from .invocation import InvokedWrite, refuse_late_write
+from .mcp_client import failing_one_call
 from .redirects import trace_of
 from .responses import code_of, is_gateway_read, is_http_error
 from .verdict import verdict_of
@@ -174,7 +175,8 @@ class _AsyncHttpxSend(_Send):
     async def __call__(self, request: Any) -> Any:
         if not (exchange := _open_exchange(request)):
             return await self._send(request)
-        return await self._until_answered(request, exchange, {}, blocking=not has_running_loop())
+        with failing_one_call(request):
+            return await self._until_answered(request, exchange, {}, blocking=not has_running_loop())
 
     async def _copy(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
         response = await self._send(request)

@@ -124,6 +124,8 @@ class RunReads:
         """Whether a read since the last 412 has shown no resource directly."""
         self.invocations: set[Invocation] = set()
         """The running functions of `retry_on_conflict`."""
+        self.unjoined_writes = 0
+        """The number of writes outside those functions from an `auth=` with a function for `read`."""
 
     def step(self) -> StepReads | None:
         step = current_step()

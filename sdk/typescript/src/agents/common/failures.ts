@@ -55,7 +55,8 @@ export async function kindOf(response: Response, isGateway: boolean): Promise<Fa
     return "stale";
   if ((await resourcesToRead(response)).length > 0) return "stale";
   if (gatewayCode === "precondition_required") return "unread";
-  if (gatewayCode === "not_found" || (code === "forbidden" && problem.field === "route")) return "forbidden";
+  const isClosed = problem.field === "route" || problem.field === "operation";
+  if (gatewayCode === "not_found" || (code === "forbidden" && isClosed)) return "forbidden";
   // The SDK can request an approval only if the guard names the action to approve.
   if (code === "approval_required" && !gatewayCode && !problem.action) return "forbidden";
   if (code && ["action_not_permitted", "approval_mismatch", "out_of_scope"].includes(code))

@@ -64,7 +64,8 @@ def kind_of(response: Any, is_gateway: bool) -> str:
         return STALE
     if gateway_code == "precondition_required":
         return UNREAD
-    if gateway_code == "not_found" or (code == "forbidden" and field_of(response, "field") == "route"):
+    is_closed = field_of(response, "field") in ("route", "operation")
+    if gateway_code == "not_found" or (code == "forbidden" and is_closed):
         return FORBIDDEN
     # The SDK can request an approval only if the guard names the action to approve.
     if code == "approval_required" and not gateway_code and not field_of(response, "action"):
