@@ -5694,6 +5694,19 @@ CREATE FUNCTION ringfence.lack_of_atomic(route text) RETURNS jsonb LANGUAGE sql 
         'handler has an effect outside the database, such as a payment or a mail', route)))
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.unresolved(operation ringfence.operations, now_unix_ms bigint) RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN ringfence.state_at(operation, now_unix_ms) = 'unknown' THEN ringfence.refusal('outcome_unknown',
+            jsonb_build_object('unknown', jsonb_build_array(operation.principal, operation.key), 'detail', format(
+                '%s; the service''s owner must resolve the key `%s` of %s',
+                CASE WHEN operation.without_answer = 'partial' THEN 'an earlier attempt committed a part of this write, and did not finish; '
+                    'read its resources in a new run before you write again'
+                ELSE 'an operation on this resource has an unknown outcome' END,
+                operation.key, operation.principal)))
+        ELSE ringfence.refusal('operation_in_progress',
+            jsonb_build_object('left_ms', operation.deadline_unix_ms - now_unix_ms)) END
+$$;
+
 CREATE FUNCTION ringfence.repeated_effect(known ringfence.operations, now_unix_ms bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal(
         CASE state WHEN 'running' THEN 'operation_in_progress' WHEN 'unknown' THEN 'outcome_unknown' ELSE 'fingerprint_conflict' END,

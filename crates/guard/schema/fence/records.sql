@@ -89,10 +89,14 @@ $$;
 
 -- Returns the rejection for a write that is blocked by an operation that is in progress or has an unknown outcome.
 CREATE FUNCTION ringfence.unresolved(operation ringfence.operations, now_unix_ms bigint) RETURNS jsonb
-LANGUAGE sql IMMUTABLE AS $$
+LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN ringfence.state_at(operation, now_unix_ms) = 'unknown' THEN ringfence.refusal('outcome_unknown',
-            CASE WHEN operation.without_answer = 'partial' THEN jsonb_build_object('detail', 'an earlier attempt committed a part of this '
-                'write, and did not finish; read its resources in a new run before you write again') ELSE '{}' END)
+            jsonb_build_object('unknown', jsonb_build_array(operation.principal, operation.key), 'detail', format(
+                '%s; the service''s owner must resolve the key `%s` of %s',
+                CASE WHEN operation.without_answer = 'partial' THEN 'an earlier attempt committed a part of this write, and did not finish; '
+                    'read its resources in a new run before you write again'
+                ELSE 'an operation on this resource has an unknown outcome' END,
+                operation.key, operation.principal)))
         ELSE ringfence.refusal('operation_in_progress',
             jsonb_build_object('left_ms', operation.deadline_unix_ms - now_unix_ms)) END
 $$;

@@ -114,6 +114,14 @@ def test_failed_transaction_after_the_effect_leaves_it_unknown(send, db, name, s
     assert (outcome(send(pay)), stored()) == ("outcome_unknown", False)
 
 
+def test_blocked_write_is_told_which_key_to_resolve(guard, send, name):
+    with pytest.raises(TimeoutError):
+        send(time_out)
+    [effect] = unknown(guard, name)
+    blocked = send(pay, **{"idempotency-key": f"other-{name}"})
+    assert f"resolve the key `{effect.key}` of {effect.principal}" in blocked.body.decode()
+
+
 def test_busy_database_after_the_effect_is_not_reported_as_unapplied(send, db):
     response = send(lambda write: pay(write) and db.execute("DO $$ BEGIN RAISE lock_not_available; END $$"))
     assert json.loads(response.body)["applied"] == "unknown"
