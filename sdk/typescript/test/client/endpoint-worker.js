@@ -4,7 +4,7 @@ import {
   SdkHttpError,
   StreamableHTTPClientTransport,
 } from "@modelcontextprotocol/client";
-import { Client, guardFetch } from "ringfence";
+import { ApprovalPending, Client, guardFetch } from "ringfence";
 import { isGraphqlRead } from "ringfence/graphql";
 import { mcpReads } from "ringfence/json-rpc";
 
@@ -39,7 +39,12 @@ async function work(job) {
   const call = await (url.endsWith("/mcp") ? mcpClient : graphqlClient)(job);
   async function edit() {
     for (let count = 0; count < reads; count++) await call("show", { id });
-    seen.results.push(await call("append", { id, text }));
+    try {
+      seen.results.push(await call("append", { id, text }));
+    } catch (error) {
+      if (error instanceof ApprovalPending) seen.results.push("pending");
+      throw error;
+    }
   }
   await job.step("append", id, () => (retries ? job.retryOnConflict(edit) : edit()));
 }

@@ -46,7 +46,6 @@ def append(id: str, text: str) -> str:
     return str(whole)
 
 
-@server.custom_route("/graphql", ["POST"])
 async def execute(request: Request) -> JSONResponse:
     body = await request.json()
     root = {"show": lambda _, **args: show(**args), "append": lambda _, **args: append(**args)}
@@ -58,6 +57,7 @@ async def execute(request: Request) -> JSONResponse:
 WRITES: dict[str, Any] = {
     "append": {"action": "edit", "resource": lambda args: f"note/{args['id']}", "atomic": True}
 }
+server.custom_route("/graphql", ["POST"])(execute)
 app: Any = server.streamable_http_app(stateless_http=True)
 for path, operations in [("/mcp", mcp(WRITES | {"show": {"read": True}})), ("/graphql", graphql(WRITES))]:
     app = endpoint(guard, app, path, operations, prefix="notes", database=pool)

@@ -107,7 +107,7 @@ def test_retry_on_conflict_repeats_the_query_and_resends_a_lost_mutation(note):
 @pytest.mark.matrix
 def test_a_mutation_waits_for_its_approval(note):
     note.tenant.set_rules({"scope": f"note/{note.id}", "approval": "per_operation"})
-    assert (note.attempt()["error"], note.text) == ("ApprovalPending", "")
+    assert (note.attempt(), note.text) == ({"results": ["pending"], "error": "ApprovalPending"}, "")
 
     with ringfence.Client(note.cluster["cluster"], note.tenant.approver.token) as approver:
         [approval] = approver.approvals(state="pending")

@@ -59,7 +59,11 @@ async def attempt(plan: dict[str, Any]) -> dict[str, Any]:
     async def edit() -> None:
         for _ in range(plan["reads"]):
             await call("show", {"id": plan["id"]})
-        seen["results"].append(await call("append", {"id": plan["id"], "text": plan["text"]}))
+        try:
+            seen["results"].append(await call("append", {"id": plan["id"], "text": plan["text"]}))
+        except ringfence.ApprovalPending:
+            seen["results"].append("pending")
+            raise
 
     async def step() -> None:
         await (job.retry_on_conflict(edit) if plan["retries"] else edit())

@@ -27,7 +27,7 @@ def is_mcp(request: Any) -> bool:
 
 
 @cache
-def _per_request_class(own: type[Error], marker: type) -> type[Error]:
+def _per_request_class(own: type, marker: type) -> type[Error]:
     def reduce(error: Error) -> tuple[Any, ...]:
         return own, error.args, vars(error)
 
@@ -42,7 +42,8 @@ def failing_one_call(request: Any) -> Iterator[None]:
     except Error as error:
         marker = getattr(sys.modules.get("mcp.client.streamable_http"), "PerRequestError", None)
         if marker and is_mcp(request) and not isinstance(error, marker):
-            error.__class__ = _per_request_class(type(error), marker)
+            own: type = type(error)
+            error.__class__ = _per_request_class(own, marker)
         raise
 
 
