@@ -3,6 +3,7 @@
 //! The client cannot see whether its caller is retrying. A write without an outcome therefore keeps its key, and an equal
 //! request that follows it directly takes that key over. After another write, under another lease or for another shard,
 //! an equal request can just as well be a new action, so the caller must choose its key.
+use super::json_rpc;
 use crate::{
     Error, fresh_key,
     job::route::{LOCATION_WORDS, TENANT_WORDS, is_named_after},
@@ -67,7 +68,11 @@ impl Identity {
 
 pub(super) fn digest_of(request: &Request) -> String {
     let body = request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default();
-    content_digest(request.url().query(), request.headers(), body)
+    content_digest(
+        request.url().query(),
+        request.headers(),
+        json_rpc::without_ids(body).as_deref().unwrap_or(body),
+    )
 }
 
 /// A write without an outcome.
@@ -207,10 +212,10 @@ impl Sending {
         self.set_key(verdict.key);
     }
 
-    /// Takes note that the request has not left, and that no earlier copy may have taken effect.
+    /// Takes note that the request has not left, and that no copy since its start may have taken effect.
     pub(super) fn end_unsent(mut self) {
         self.retract();
-        self.set_key(if self.earlier == Earlier::Pending { KeyState::Pending } else { KeyState::Free });
+        self.set_key(if self.earlier == Earlier::Lost { KeyState::Open } else { KeyState::Pending });
     }
 
     /// Takes note that the write has had no effect, and gets no retry.
@@ -260,6 +265,10 @@ mod tests {
         let keys = WriteKeys { limit: number(&case["limit"]).unwrap_or(MAX_OPEN), ..WriteKeys::default() };
         let mut seen = Vec::<IdempotencyKey>::new();
         for write in items(&case["writes"]) {
+            // This client has no adapter for a whole run.
+            if write["by_run"] == true {
+                break;
+            }
             let method = case["method"].as_str().unwrap_or("POST").parse().unwrap();
             let mut request = Request::new(method, "http://shop.test/orders".parse().unwrap());
             *request.body_mut() = Some(write["body"].to_string().into());
@@ -287,6 +296,10 @@ mod tests {
             assert_eq!(seen.get(number(&write["key"]).unwrap() - 1), Some(&key), "{write} in {case}");
             let response = match &write["gets"] {
                 gets if gets == "lost" => continue,
+                gets if gets == "unsent" => {
+                    sending.end_unsent();
+                    continue;
+                }
                 gets if gets.is_number() => json!({"status": gets}),
                 gets => json!({"status": 409, "body": {"error": gets}}),
             };

@@ -74,6 +74,24 @@ async fn keep_body(request: &mut Request) -> reqwest::Result<()> {
     Ok(())
 }
 
+/// Applies the function of [`Http::read_if`](super::Http::read_if), before any layer can take a request for a write.
+pub(super) struct DeclareReads<F>(pub(super) F);
+
+#[async_trait]
+impl<F: Fn(&Request) -> bool + Send + Sync + 'static> Middleware for DeclareReads<F> {
+    async fn handle(
+        &self,
+        request: Request,
+        extensions: &mut Extensions,
+        next: Next<'_>,
+    ) -> Result<Response> {
+        if !is_read(&request, extensions) && self.0(&request) {
+            extensions.insert(DeclaredRead);
+        }
+        next.run(request, extensions).await
+    }
+}
+
 /// The outer layer.
 pub(super) struct Identify {
     pub(super) keys: WriteKeys,

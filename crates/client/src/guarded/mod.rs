@@ -1,4 +1,5 @@
 //! The HTTP client for guarded services.
+mod json_rpc;
 mod keys;
 mod middleware;
 mod retry;
@@ -11,7 +12,7 @@ use crate::{
 use bytes::Bytes;
 use http_body_util::BodyExt;
 pub(crate) use keys::WriteKeys;
-use middleware::{Authorize, DeclaredRead, Identify, WriteKey};
+use middleware::{Authorize, DeclareReads, DeclaredRead, Identify, WriteKey};
 pub(crate) use middleware::{ToGateway, is_read};
 use reqwest::{IntoUrl, Method, ResponseBuilderExt, StatusCode, Url, redirect};
 use reqwest_middleware::{ClientWithMiddleware, Middleware, RequestBuilder};
@@ -58,7 +59,7 @@ use std::{fmt, iter::successors, sync::Arc};
 /// After another write, under another lease, or with another shard, region or host header, an equal request fails unsent
 /// with `idempotency_key_missing`. Set `Idempotency-Key` to the key in that error to retry, or to a new value to write
 /// again. A request with another tenant header, such as `X-Tenant`, is a new write. To compare requests without their own
-/// key, a streamed body is read into memory.
+/// key, a streamed body is read into memory. JSON-RPC calls are compared without their `id` and `_meta`.
 ///
 /// # Cancel safety
 ///
@@ -66,6 +67,7 @@ use std::{fmt, iter::successors, sync::Arc};
 pub struct Http {
     client: reqwest::Client,
     middleware: Vec<Arc<dyn Middleware>>,
+    declare_reads: Option<Arc<dyn Middleware>>,
     /// `None` in a job, whose writes go through its steps.
     lease: Option<LeaseView>,
     reads: TaskReads,
@@ -83,7 +85,15 @@ impl Http {
     ) -> Result<Self, Error> {
         let client = builder.redirect(redirect::Policy::none()).build();
         let client = client.map_err(|error| Error::Invalid(describe(&error)))?;
-        Ok(Self { client, middleware: Vec::new(), lease, keys, reads: run.new_task(), invocation: None })
+        Ok(Self {
+            client,
+            middleware: Vec::new(),
+            declare_reads: None,
+            lease,
+            keys,
+            reads: run.new_task(),
+            invocation: None,
+        })
     }
 
     /// Returns the client of an invocation. `drafts` is `None` if its step has declared that it uses none.
@@ -104,13 +114,31 @@ impl Http {
         self
     }
 
+    /// Makes each later request for which `is_read` returns true a [read](Self::read), such as a GraphQL query.
+    ///
+    /// It must return false for a request that it cannot classify. In a job, pass a write to `write.send` as usual.
+    ///
+    /// ```
+    /// # fn example(http: &mut ringfence_client::Http) {
+    /// http.read_if(|request| request.url().path() == "/search");
+    /// # }
+    /// ```
+    pub fn read_if(
+        &mut self,
+        is_read: impl Fn(&reqwest::Request) -> bool + Send + Sync + 'static,
+    ) -> &mut Self {
+        self.declare_reads = Some(Arc::new(DeclareReads(is_read)));
+        self
+    }
+
     /// Starts a request. Every method except GET, HEAD and OPTIONS counts as a write.
     pub fn request(&mut self, method: Method, url: impl IntoUrl) -> RequestBuilder {
-        let mut stack: Vec<Arc<dyn Middleware>> = vec![Arc::new(Identify {
+        let mut stack = Vec::from_iter(self.declare_reads.clone());
+        stack.push(Arc::new(Identify {
             keys: self.keys.clone(),
             lease: self.lease.clone(),
             invocation: self.invocation.clone(),
-        })];
+        }));
         stack.extend(self.middleware.iter().cloned());
         stack.push(Arc::new(Authorize { lease: self.lease.clone(), reads: self.reads.clone() }));
 
@@ -120,7 +148,8 @@ impl Http {
 
     /// Starts a request that changes nothing despite its method, such as a search by POST.
     ///
-    /// Like a GET, it has neither a grant nor a key. The service must list its route as `unguarded`.
+    /// Like a GET, it has neither a grant nor a key. The service must declare its route as `unguarded`, or its
+    /// operation as a read.
     pub fn read(&mut self, method: Method, url: impl IntoUrl) -> RequestBuilder {
         self.request(method, url).with_extension(DeclaredRead)
     }
@@ -167,6 +196,7 @@ impl Clone for Http {
         Self {
             client: self.client.clone(),
             middleware: self.middleware.clone(),
+            declare_reads: self.declare_reads.clone(),
             lease: self.lease.clone(),
             reads: if self.invocation.is_some() { self.reads.clone() } else { self.reads.run().new_task() },
             keys: self.keys.clone(),

@@ -362,3 +362,19 @@ async fn a_write_waits_for_the_time_that_a_guard_names_before_it_spends_a_renewa
         assert!(service.headers("ringfence-grant").array_windows().all(|[one, next]| one != next));
     }
 }
+
+#[tokio::test]
+async fn a_function_tells_the_queries_of_one_url_from_its_mutations() {
+    let query = |number| Some(response(200, (POSITION, &position(number)), String::new()));
+    let script = vec![query(1), Some(rejected(412, "stale_version")), query(2), Some(saved())];
+    let (service, (lease, mut http)) = (Service::start(script).await, lease_and_http().await);
+    http.read_if(|request| request.body().and_then(reqwest::Body::as_bytes) == Some(b"query"));
+
+    let edit = lease.retry_on_conflict(&mut http, async |http| {
+        http.post(&service.url).body("query").send().await?;
+        anyhow::Ok(http.post(&service.url).body("mutation").send().await?.status())
+    });
+    assert_eq!(edit.await.unwrap(), 200);
+    assert_eq!(service.headers("ringfence-grant"), ["", "grant", "", "grant"]);
+    assert!(service.headers(POSITION)[3].starts_with(&position(2)));
+}
