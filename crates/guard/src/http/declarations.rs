@@ -141,7 +141,11 @@ pub(super) fn named_input(name: &str, parameters: &BTreeMap<&str, String>, input
 }
 
 /// Returns the value of a placeholder, which must not be able to widen its scope.
-fn segment(name: &str, parameters: &BTreeMap<&str, String>, input: &Value) -> Result<String, Problem> {
+pub(super) fn segment(
+    name: &str,
+    parameters: &BTreeMap<&str, String>,
+    input: &Value,
+) -> Result<String, Problem> {
     let value = named_input(name, parameters, input);
     value.filter(|value| !value.is_empty() && !value.contains(['/', '*'])).ok_or_else(|| {
         let detail = format!(

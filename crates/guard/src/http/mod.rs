@@ -43,13 +43,15 @@ pub use declarations::AddActions;
 pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
 pub use positions::DisregardsIndependent;
+#[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
+pub use protected::operations::Operation;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 pub use protected::{ProtectLayer, ProtectService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use route::{Conflicts, Route, RouteError, Routes};
 #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
 pub use router::{
-    Effect, EffectClaim, GuardedRouter, Input, Perform, ProtectedRouter, Tx, TxHandler, deliver,
+    Effect, EffectClaim, Endpoint, GuardedRouter, Input, Perform, ProtectedRouter, Tx, TxHandler, deliver,
 };
 pub use secret::secret_digest;
 pub use task::{run_detached, run_to_end};

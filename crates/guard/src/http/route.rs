@@ -70,6 +70,10 @@ pub struct Route {
     pub(super) has_summary: bool,
     /// The names of the parameters and fields that make up the business key.
     pub(super) business_key: Vec<&'static str>,
+    /// Set for one of the writes of an endpoint, which share their path.
+    pub(super) operation: Option<&'static str>,
+    /// In one request to an endpoint, the placeholders of the resource that the operation's arguments have filled.
+    fields: Vec<(&'static str, String)>,
 }
 
 impl Route {
@@ -96,6 +100,8 @@ impl Route {
             positions: PositionOptions::NONE,
             has_summary: false,
             business_key: Vec::new(),
+            operation: None,
+            fields: Vec::new(),
         }
     }
 
@@ -186,7 +192,23 @@ impl Route {
                 percent_decode_str(text.strip_prefix(prefix)?.strip_suffix(suffix)?).decode_utf8_lossy();
             Some((name.trim_start_matches('*'), value.into_owned()))
         };
-        segments.filter_map(parameter).collect()
+        segments.filter_map(parameter).chain(self.fields.iter().cloned()).collect()
+    }
+
+    /// Returns the route of one request for this operation of an endpoint.
+    #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
+    pub(super) fn for_operation(
+        &self,
+        head: &http::request::Parts,
+        arguments: &Value,
+    ) -> Result<Self, ringfence_protocol::Problem> {
+        let parameters = self.parameters(head.uri.path());
+        let names = self.resource.split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0));
+        let fields = names
+            .filter(|name| !parameters.contains_key(name))
+            .map(|name| Ok((name, super::declarations::segment(name, &parameters, arguments)?)))
+            .collect::<Result<_, ringfence_protocol::Problem>>()?;
+        Ok(Self { method: head.method.clone(), fields, ..self.clone() })
     }
 
     /// Fills in the resource's template. Returns `None` if that names anything but a parameter of the path.
@@ -383,6 +405,9 @@ impl Route {
             published["action"] = action.into();
             published["versioned"] = self.is_versioned().into();
             published["creates"] = self.is_create().into();
+        }
+        if let Some(operation) = self.operation {
+            published["operation"] = operation.into();
         }
         if self.has_summary {
             published["summary"] = true.into();

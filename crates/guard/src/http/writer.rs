@@ -48,6 +48,8 @@ pub(super) struct Agent {
     pub(super) positions: Option<String>,
     /// The request's `Ringfence-Denied`.
     pub(super) denied: Option<String>,
+    /// The arguments of an endpoint's operation, which take the place of the handler's input.
+    pub(super) arguments: Option<Value>,
 }
 
 /// Runs a handler's statements in one transaction, which the guard checks if the caller is an agent.
@@ -165,7 +167,10 @@ impl Writer {
     /// Returns `None` unless the caller is an agent.
     pub(super) fn into_attempt(self, command: impl Serialize) -> Result<Option<(Guard, Attempt)>, Rejection> {
         let Some(mut write) = self.0 else { return Ok(None) };
-        let attempt = write.attempt(command)?;
+        let attempt = match write.agent.arguments.take() {
+            Some(arguments) => write.attempt_operation(arguments)?,
+            None => write.attempt(command)?,
+        };
         Ok(Some((write.agent.guard, attempt)))
     }
 }
@@ -187,6 +192,14 @@ pub(super) fn reject(error: impl Into<Rejection>) -> Response {
 }
 
 impl AgentWrite {
+    /// The name keeps a key or an approval from passing for another operation with the same resource, action and arguments.
+    fn attempt_operation(&mut self, arguments: Value) -> Result<Attempt, Rejection> {
+        let body = json!({"operation": self.agent.route.operation, "arguments": arguments});
+        let headers = self.sent.take().map(|sent| sent.headers).unwrap_or_default();
+        self.sent = Some(Sent { body, earlier_body: None, headers });
+        self.attempt(arguments)
+    }
+
     fn attempt(&mut self, command: impl Serialize) -> Result<Attempt, Rejection> {
         let Agent { route, account, path, positions, .. } = &self.agent;
         let (resource, action) =

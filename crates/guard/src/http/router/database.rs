@@ -2,6 +2,7 @@
 use super::{
     claim::{self, EffectRoute},
     effect::StoredPlan,
+    endpoint::{Failed, with_true_status},
     execution::Steps,
     outbox,
     paths::segments,
@@ -29,6 +30,7 @@ use std::sync::{
 pub struct Database {
     shared: Arc<Shared>,
     effect: Option<EffectRoute>,
+    failed: Option<Failed>,
 }
 
 struct Shared {
@@ -49,7 +51,11 @@ impl Database {
     ) -> Self {
         let shared =
             Arc::new(Shared { guard, pool, routes, resources, is_protected: AtomicBool::new(false) });
-        Self { shared, effect: None }
+        Self { shared, effect: None, failed: None }
+    }
+
+    pub(super) fn with_failed(self, failed: Option<Failed>) -> Self {
+        Self { failed, ..self }
     }
 
     pub(super) async fn with_effect(self, steps: Arc<dyn Steps>, head: &mut Parts) -> Result<Self, Response> {
@@ -113,6 +119,12 @@ impl Database {
                          await the task that has it";
             return Err(internal(cause).into_response());
         };
+
+        if let (Open::Admitted(_), Some(failed)) = (&open, self.failed)
+            && let Ok(response) = result
+        {
+            result = with_true_status(response, failed).await;
+        }
 
         let commits =
             |it: &Response| it.status().as_u16() < 400 || it.extensions().get::<StoredPlan>().is_some();

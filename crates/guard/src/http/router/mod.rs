@@ -3,6 +3,7 @@
 mod claim;
 mod database;
 mod effect;
+mod endpoint;
 mod execution;
 mod handler;
 mod input;
@@ -15,6 +16,7 @@ mod table;
 mod tx;
 
 pub use effect::{Effect, EffectClaim, Perform};
+pub use endpoint::Endpoint;
 pub use handler::TxHandler;
 pub use input::Input;
 pub use outbox::deliver;
@@ -256,6 +258,47 @@ impl<S: Clone + Send + Sync + 'static> GuardedRouter<S> {
         added
     }
 
+    /// Adds a path whose operation is in the request, as with GraphQL or JSON-RPC. `handler` serves all of its methods.
+    ///
+    /// A person's request goes to the handler as it is. An agent's is a read, a write like that of any other route, or
+    /// gets 403.
+    ///
+    /// ```
+    /// # use axum::{Json, http::{StatusCode, request::Parts}};
+    /// # use ringfence_guard::http::{Endpoint, GuardedRouter, Operation, Tx};
+    /// # use serde_json::{Value, from_slice};
+    /// # async fn rpc(_: Tx, call: Json<Value>) -> Result<Json<Value>, StatusCode> { Ok(call) }
+    /// fn operation(_: &Parts, body: &[u8]) -> Option<Operation> {
+    ///     let mut call: Value = from_slice(body).ok()?;
+    ///     Some(match call["method"].as_str()? {
+    ///         "getProduct" => Operation::Read,
+    ///         name => Operation::Write { name: name.to_owned(), arguments: call["params"].take() },
+    ///     })
+    /// }
+    ///
+    /// let endpoint = Endpoint::new(operation)
+    ///     .write("setPrice", |route| route.action("edit").resource("shop/products/{id}"))
+    ///     .write("importProducts", |route| route.summary())
+    ///     .failed(|response| from_slice::<Value>(response.body()).is_ok_and(|it| it.get("error").is_some()));
+    /// let app: GuardedRouter = GuardedRouter::new().endpoint("/rpc", endpoint, rpc);
+    /// ```
+    ///
+    /// A replay has the first response's body, so a layer must give it the retry's JSON-RPC ID.
+    #[track_caller]
+    pub fn endpoint<T: 'static>(self, path: &str, endpoint: Endpoint, handler: impl TxHandler<T, S>) -> Self {
+        let Endpoint { classify, failed, writes } = endpoint;
+        let call = move |state: State<S>, database: Extension<Database>, request: Request| async move {
+            let (State(state), Extension(database)) = (state, database);
+            handler.call(request, state, database.with_failed(failed)).await
+        };
+        // Unlike `any`, this overlaps with another route of the path, which would be taken for the endpoint.
+        let methods = [Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
+        let filter = methods.iter().map(filter_for).fold(MethodFilter::GET, MethodFilter::or);
+        let mut added = self.route(path, routing::on(filter, call));
+        added.table.add_endpoint(path, classify, writes);
+        added
+    }
+
     /// Changes the options of the write that was added last.
     ///
     /// ```
@@ -380,7 +423,8 @@ impl GuardedRouter {
         let routes = self.table.routes(prefix);
 
         let guard: StartingGuard = guard.into();
-        let mut layer = ProtectLayer::new(guard.clone(), routes.clone(), agent);
+        let mut layer = ProtectLayer::new(guard.clone(), routes.clone(), agent)
+            .with_endpoints(self.table.endpoints.clone());
         for (method, path) in self.table.unguarded() {
             layer = layer.unguarded(method, path);
         }

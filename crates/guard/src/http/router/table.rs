@@ -1,6 +1,6 @@
 //! The routes that a `GuardedRouter` will declare to the guard.
 use super::paths::{self, Row};
-use crate::http::Route;
+use crate::http::{Route, protected::operations::Classify};
 use http::Method;
 use ringfence_protocol::Action;
 
@@ -10,6 +10,7 @@ pub(super) struct RouteTable {
     reads: Vec<Read>,
     writes: Vec<Write>,
     unguarded: Vec<(Method, String)>,
+    pub(super) endpoints: Vec<(String, Classify)>,
     /// Whether the router's last call has added a write, which is then the one that `with` means.
     ends_with_write: bool,
 }
@@ -40,6 +41,12 @@ impl RouteTable {
         self.ends_with_write = true;
     }
 
+    pub(super) fn add_endpoint(&mut self, path: &str, classify: Classify, writes: Vec<Route>) {
+        self.endpoints.push((path.to_owned(), classify));
+        let write = |options| Write { method: Method::POST, path: path.to_owned(), options };
+        self.writes.extend(writes.into_iter().map(write));
+    }
+
     pub(super) fn add_unguarded(&mut self, method: Method, path: &str) {
         self.unguarded.push((method, path.to_owned()));
     }
@@ -68,7 +75,10 @@ impl RouteTable {
     pub(super) fn under(mut self, prefix: &str) -> Self {
         let reads = self.reads.iter_mut().map(|read| &mut read.path);
         let writes = self.writes.iter_mut().map(|write| &mut write.path);
-        for path in reads.chain(writes).chain(self.unguarded.iter_mut().map(|(_, path)| path)) {
+        let unguarded = self.unguarded.iter_mut().map(|(_, path)| path);
+        for path in
+            reads.chain(writes).chain(unguarded).chain(self.endpoints.iter_mut().map(|(path, _)| path))
+        {
             *path = paths::nested(prefix, path);
         }
         self
@@ -78,6 +88,7 @@ impl RouteTable {
         self.reads.extend(other.reads);
         self.writes.extend(other.writes);
         self.unguarded.extend(other.unguarded);
+        self.endpoints.extend(other.endpoints);
         self.settled()
     }
 
@@ -112,7 +123,10 @@ impl Read {
 impl Write {
     fn route(&self, rows: &[Row<'_>], prefix: &str) -> Route {
         let Self { method, path, options } = self;
-        let (resource, action) = paths::names_of(method, path, rows, prefix);
+        let (resource, action) = match options.operation {
+            Some(name) => (format!("{prefix}/@{name}"), name.to_owned()),
+            None => paths::names_of(method, path, rows, prefix),
+        };
         let resource = if options.resource.is_empty() { leak(&resource) } else { options.resource };
         let action = options.action.filter(|chosen| !chosen.is_empty()).unwrap_or_else(|| leak(&action));
         assert!(

@@ -2,6 +2,7 @@
 mod commands;
 mod direct_reads;
 mod effects;
+mod endpoints;
 mod marks;
 mod outbox;
 mod routes;

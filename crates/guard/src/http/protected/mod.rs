@@ -1,4 +1,7 @@
 //! The layer for an application whose routes people and agents share.
+#[cfg(feature = "sqlx")]
+pub(super) mod operations;
+
 use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes, caching,
     headers::read_positions,
@@ -75,6 +78,8 @@ pub struct ProtectLayer {
     routes: Routes,
     agent: Arc<AgentFunction>,
     unguarded: Arc<Vec<(Method, &'static str)>>,
+    #[cfg(feature = "sqlx")]
+    endpoints: Arc<[(String, operations::Classify)]>,
     uses_positions: bool,
 }
 
@@ -106,7 +111,7 @@ impl ProtectLayer {
                 "{method} {path} is not a write with a valid action; use `Route::write` or `Route::read`"
             );
             assert!(
-                route.resource_at(path).is_some(),
+                route.operation.is_some() || route.resource_at(path).is_some(),
                 "the resource {resource} names a parameter that {path} lacks"
             );
             let needs_positions =
@@ -122,7 +127,15 @@ impl ProtectLayer {
             let account = agent(head);
             Box::pin(async { account.await.map_err(IntoResponse::into_response) })
         });
-        Self { guard: guard.into(), routes, agent, unguarded: Arc::default(), uses_positions }
+        Self {
+            guard: guard.into(),
+            routes,
+            agent,
+            unguarded: Arc::default(),
+            #[cfg(feature = "sqlx")]
+            endpoints: Arc::default(),
+            uses_positions,
+        }
     }
 
     /// Lets agents use a write route without any check, such as a login, or a search that is a POST.
@@ -153,6 +166,11 @@ impl ProtectLayer {
             Ok(self.discovery(request.into_parts().0).await)
         } else {
             let (head, body) = request.into_parts();
+            #[cfg(feature = "sqlx")]
+            if let Some(classify) = self.endpoint_of(&head) {
+                return Box::pin(self.serve_endpoint(classify, Request::from_parts(head, body), inner)).await;
+            }
+
             let resource = self.resource_of_read(&head);
             let position = self.position_for(&head, resource.as_ref()).await?;
             let is_read = head.method.is_safe();
@@ -201,14 +219,7 @@ impl ProtectLayer {
             return Ok(false);
         }
 
-        // The socket is served by a task of its own, which no mark reaches.
-        if head
-            .headers
-            .get(UPGRADE)
-            .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
-        {
-            return Err(undeclared_route(head));
-        }
+        refuse_websocket(head)?;
         Ok(true)
     }
 
@@ -218,11 +229,20 @@ impl ProtectLayer {
         head: &Parts,
         resource: Option<&ResourceId>,
     ) -> Result<Option<ReadPosition>, Response> {
-        if !self.uses_positions || !wants_position(head) {
-            return Ok(None);
-        }
         let route = self.route_of(&head.method, head);
         if route.is_some_and(|route| !route.is_read()) {
+            return Ok(None);
+        }
+        self.position_of(route, head, resource).await
+    }
+
+    async fn position_of(
+        &self,
+        route: Option<&Route>,
+        head: &Parts,
+        resource: Option<&ResourceId>,
+    ) -> Result<Option<ReadPosition>, Response> {
+        if !self.uses_positions || !wants_position(head) {
             return Ok(None);
         }
 
@@ -299,8 +319,17 @@ impl ProtectLayer {
     }
 
     async fn write(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
-        let (mut head, body) = request.into_parts();
-        let caller = self.caller_of(&head).await?;
+        let (head, body) = request.into_parts();
+        self.write_as(self.caller_of(&head).await?, head, body, inner).await
+    }
+
+    async fn write_as(
+        &self,
+        caller: Caller,
+        mut head: Parts,
+        body: axum::body::Body,
+        inner: impl Inner,
+    ) -> Result<Response, Response> {
         head.extensions.insert(caller.clone());
         let request = Request::from_parts(head, body);
         let Caller::Agent(agent) = caller else { return Ok(call(inner, request).await) };
@@ -330,39 +359,64 @@ impl ProtectLayer {
     async fn caller_of(&self, head: &Parts) -> Result<Caller, Response> {
         let route = self.route_of(&head.method, head);
         if route.is_none() && self.is_unguarded(&head.method, head) {
-            if head.headers.get_all(PREVIEW_HEADER).iter().any(|value| value != "false") {
-                return Err(reject(
-                    ErrorCode::InvalidPrecondition,
-                    "this route has no preview; nothing was executed",
-                ));
-            }
+            refuse_preview(head)?;
             return Ok(Caller::Unchecked);
         }
 
         match ((self.agent)(head.clone()).await?, route) {
-            (None, _) if !has_guard_header(head) => {
-                let seen = (head.headers.clone(), head.extensions.len());
-                Ok(Caller::Unknown(Box::new(UnknownCaller { agent: Arc::clone(&self.agent), seen })))
-            }
-            (Some(account), Some(route)) => {
-                let (guard, path) = (self.connected_guard().await?, head.uri.path().to_owned());
-                let positions =
-                    self.uses_positions.then(|| read_positions(&head.headers).unwrap_or_default());
-                let denied =
-                    head.headers.get("ringfence-denied").and_then(|it| it.to_str().ok()).map(str::to_owned);
-                let route = route.clone();
-                Ok(Caller::Agent(Box::new(Agent { guard, route, account, path, positions, denied })))
-            }
-            // Two such callers would share their idempotency keys.
-            (None, Some(_)) => Err(reject(
-                ErrorCode::Forbidden,
-                &format!(
-                    "the caller is not an agent of this service; send an agent's credential, and {LAYER_ORDER}"
-                ),
-            )),
+            (None, _) if !has_guard_header(head) => Ok(self.unknown_caller(head)),
+            (account, Some(route)) => self.admit_agent(account, route.clone(), head).await.map(Caller::Agent),
             (_, None) => Err(undeclared_route(head)),
         }
     }
+
+    fn unknown_caller(&self, head: &Parts) -> Caller {
+        let seen = (head.headers.clone(), head.extensions.len());
+        Caller::Unknown(Box::new(UnknownCaller { agent: Arc::clone(&self.agent), seen }))
+    }
+
+    async fn admit_agent(
+        &self,
+        account: Option<String>,
+        route: Route,
+        head: &Parts,
+    ) -> Result<Box<Agent>, Response> {
+        // Two callers without an account would share their idempotency keys.
+        let Some(account) = account else {
+            let detail = format!(
+                "the caller is not an agent of this service; send an agent's credential, and {LAYER_ORDER}"
+            );
+            return Err(reject(ErrorCode::Forbidden, &detail));
+        };
+
+        let (guard, path) = (self.connected_guard().await?, head.uri.path().to_owned());
+        let positions = self.uses_positions.then(|| read_positions(&head.headers).unwrap_or_default());
+        let denied = head.headers.get("ringfence-denied").and_then(|it| it.to_str().ok()).map(str::to_owned);
+        Ok(Box::new(Agent { guard, route, account, path, positions, denied, arguments: None }))
+    }
+}
+
+/// An unguarded handler would execute a preview.
+fn refuse_preview(head: &Parts) -> Result<(), Response> {
+    if head.headers.get_all(PREVIEW_HEADER).iter().any(|value| value != "false") {
+        return Err(reject(
+            ErrorCode::InvalidPrecondition,
+            "this route has no preview; nothing was executed",
+        ));
+    }
+    Ok(())
+}
+
+/// The socket is served by a task of its own, which no mark reaches.
+fn refuse_websocket(head: &Parts) -> Result<(), Response> {
+    if head
+        .headers
+        .get(UPGRADE)
+        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+    {
+        return Err(undeclared_route(head));
+    }
+    Ok(())
 }
 
 async fn read(request: Request, version: Option<(ResourceId, Version)>, inner: impl Inner) -> Response {
@@ -377,14 +431,20 @@ async fn read(request: Request, version: Option<(ResourceId, Version)>, inner: i
 }
 
 fn undeclared_route(head: &Parts) -> Response {
-    let detail = format!(
-        "{} {} is not guarded, so agents cannot write to it; the service's owner must guard the route or list it in `unguarded`",
-        head.method,
-        matched_path(head).unwrap_or(head.uri.path())
-    );
+    forbid(
+        "route",
+        format!(
+            "{} {} is not guarded, so agents cannot write to it; the service's owner must guard the route or list it in `unguarded`",
+            head.method,
+            matched_path(head).unwrap_or(head.uri.path())
+        ),
+    )
+}
+
+fn forbid(field: &str, detail: String) -> Response {
     // An agent's job takes this field for a refusal, which no retry changes.
     let mut problem = Problem::new(ErrorCode::Forbidden, detail);
-    problem.field = Some("route".to_owned());
+    problem.field = Some(field.to_owned());
     Rejection::from(problem).into_response()
 }
 
