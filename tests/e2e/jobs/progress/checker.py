@@ -1,4 +1,10 @@
-"""The oracle. It knows rows, tries and the log of a trigger, and imports nothing from the SDKs."""
+"""The oracle. It knows rows, tries and the log of a trigger, and imports nothing from the SDKs.
+
+Behind the gateway, a loop's count of tries starts only when the guard notices a rewritten table.
+
+On release 0.2.0, it finds a PUT that never passes, a PATCH that erases an edit, and a job that conflicts with
+itself.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
