@@ -18,7 +18,7 @@ export interface ToolResult {
   ringfenceReceipt?: string;
 }
 
-/** A tool that returns a `ToolResult`. */
+/** A tool that returns a `ToolResult`, and no preliminary results. */
 export type WrappedTool<Tool> = Tool extends { execute?: (...args: infer Args) => unknown }
   ? Omit<Tool, "execute" | "outputSchema" | "toModelOutput"> & {
       execute: (...args: Args) => Promise<ToolResult>;

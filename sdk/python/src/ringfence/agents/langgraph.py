@@ -59,7 +59,12 @@ def _describe(value: Any) -> str:
 
 
 class AgentJob(BaseAgentJob[L]):
-    """A job whose writes are the tool calls of a LangGraph agent."""
+    """A job whose writes are the tool calls of a LangGraph agent.
+
+    The marker is in `ToolMessage.response_metadata`. After streaming, or with static breakpoints, pass
+    `graph.get_state(config)` to `finish`. List handoff tools in `reads`. `create_agent` starts the calls of a
+    reply in any order.
+    """
 
     _framework = Framework(_encode, _decode, _describe, (GraphInterrupt,), answer_advice=_ANSWER_ADVICE)
 

@@ -40,7 +40,11 @@ A = TypeVar("A", bound=Agent[Any])
 
 
 class AgentJob(BaseAgentJob[L]):
-    """A job whose writes are the tool calls of an agent of the OpenAI Agents SDK."""
+    """A job whose writes are the tool calls of an agent of the OpenAI Agents SDK.
+
+    The marker is the first line of a tool's output, so tools lose their output schema. Set an agent's hooks
+    and handoffs before you wrap it.
+    """
 
     _framework = Framework(encode=to_jsonable_python)
 

@@ -38,7 +38,11 @@ def _rejects_arguments(error: BaseException) -> bool:
 
 
 class AgentJob(BaseAgentJob[L]):
-    """A job whose writes are the tool calls of a Pydantic AI agent."""
+    """A job whose writes are the tool calls of a Pydantic AI agent.
+
+    The marker is in `ToolReturnPart.metadata`. Output functions, native tools and external tools are not
+    wrapped.
+    """
 
     _framework = Framework(
         encode=lambda value: _RETURN.dump_python(_as_return(value), mode="json"),
