@@ -1,4 +1,11 @@
 // Gives a service layer the guard's transaction through a proxy. The guide has `setup.ts`.
+//
+// Wrap every guarded handler in `withRequest`. For an ORM, wrap its client in the proxy, and pass `open` to
+// `guard.db`. A service must not keep a member of the proxy, such as `db.note`, for later requests.
+//
+// A queue, a concurrency limiter or a batch loader that requests share can run one request's task in
+// another's transaction. A person's write can then be rolled back with an agent's. Wrap each such task in
+// `AsyncResource.bind` when you queue it, and create a batch loader for each request.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import express, { type Request, type RequestHandler } from "express";

@@ -102,6 +102,10 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * The run's own writes conflict too once several tasks may have a copy of a resource: after a write has followed two reads
  * of it, or has overlapped a read or a write. A loop that polls between its saves avoids that with `retryOnConflict`.
  *
+ * The order of requests does not show several tasks if they build on the same read or on lists, and their writes do not
+ * overlap. Neither does it if a helper awaits something else before it sends a request, or if a task saves one copy
+ * twice that it has read in an earlier step. Use `retryOnConflict` there, or give each task its own `rereads`.
+ *
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
  * the equal write throws `InvalidRequest` unsent. Send it with that error's `key` to retry, or with a new key.

@@ -1,4 +1,9 @@
-"""Test grants, and fixtures for a throwaway cluster, which pytest loads once the package is installed."""
+"""Test grants, and fixtures for a throwaway cluster, which pytest loads once the package is installed.
+
+If your tests clone a guarded database with `CREATE DATABASE … TEMPLATE`, as Django's `--parallel` does, the
+guard takes each clone for a restore, and agents' writes get `503 busy` for at least five seconds. A test's
+clone has lost nothing, so run `UPDATE ringfence.history SET timeline = DEFAULT` in it first.
+"""
 
 import json
 import os
@@ -128,7 +133,12 @@ def ringfence_cluster(
 
 @pytest.fixture
 def ringfence_client(ringfence_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """An orchestrator client. Also points the environment at the cluster, and revokes leftover runs."""
+    """An orchestrator client. Also points the environment at the cluster, and revokes leftover runs.
+
+    During the test, `ringfence.Client()` and child processes also use the local cluster. A client that is
+    created at import time comes too early for that, and reads your own environment, so import such code
+    inside the test.
+    """
     for name in _CONNECTION_VARIABLES:
         monkeypatch.delenv(f"RINGFENCE_{name}", raising=False)
     monkeypatch.setenv("RINGFENCE_DIR", str(ringfence_cluster.directory))

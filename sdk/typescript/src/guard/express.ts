@@ -75,7 +75,11 @@ export type AddExpressRoute = (<Command, Req = Request, Res = Response>(
     handler: RouteHandler<Command>,
   ) => void);
 
-/** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
+/**
+ * Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`.
+ *
+ * Pass the application that you serve, and declare the routes of a mounted router with `under`.
+ */
 export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
   const table = new RouteTable<Request>(guard);
   const routes = new GuardedRoutes(app, table, "", app);

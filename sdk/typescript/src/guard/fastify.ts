@@ -77,7 +77,11 @@ export type AddFastifyRoute = (<Command, Request extends FastifyRequest = Fastif
     handler: FastifyHandler<Write, Command>,
   ) => void);
 
-/** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
+/**
+ * Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`.
+ *
+ * Pass the application that you serve, and declare the routes of a plugin with `under`.
+ */
 export function guardRoutes(app: FastifyInstance, guard: Guard): FastifyRoutes {
   const table = new RouteTable<FastifyGuardedRequest>(guard);
   const routes = new FastifyRoutes(app, table);

@@ -13,6 +13,8 @@ export { isGraphqlRead } from "../request/graphql.js";
  * Returns the `operation` and `failed` of a GraphQL endpoint. Every query is a read, and a response with `errors` has
  * failed.
  *
+ * An agent cannot send several mutations at once, a mutation by GET or in a batch, a persisted query or an upload.
+ *
  * @param mutations - The mutations that agents may use, by the name of their field.
  */
 export function graphql(mutations: Operations): Protocol {

@@ -25,7 +25,27 @@ import { type UnknownOperation, listUnknown, resolveUnknown } from "./write/unkn
 const MIN_EVICTION_INTERVAL_MS = 1000;
 const MAX_EVICTION_INTERVAL_MS = 600_000;
 
-/** Rejects stale, out-of-scope and unapproved writes, and replays retries. */
+/**
+ * Rejects stale, out-of-scope and unapproved writes, and replays retries.
+ *
+ * The guard marks an agent's statements in `pg`, so that they cannot change a protected row outside a guarded write. It
+ * follows the request's asynchronous context, and misses a statement of another driver or of a worker thread.
+ *
+ * A queue or a batch loader that requests share runs a task in the context of another. An agent's change can then pass,
+ * and a person's can fail. Wrap the task in `AsyncResource.bind` when you queue it. A promise library with its own
+ * scheduler is such a queue, and also misleads Sequelize's `useCLS`. The guard corrects only Prisma 7's loader, and a
+ * Bluebird that is neither bundled nor from `getNewLibraryCopy`.
+ *
+ * If a handler itself authenticates and does not call `db`, the option `agent` must read the credential from the
+ * request. If a library such as `ws` takes a connection before the framework sees it, `agent` gets Node's
+ * `IncomingMessage`.
+ *
+ * Give the pool a `connectionTimeoutMillis` and a `query_timeout`, or a write can wait indefinitely.
+ * `NODE_DEBUG=ringfence` logs the guard's decisions.
+ *
+ * An idle guard sends no query, except to maintain its tables: within ten minutes of its last activity, and when the
+ * responses of that activity expire.
+ */
 export class Guard {
   /** The tenant whose grants are accepted. */
   readonly tenant: string;
@@ -89,6 +109,17 @@ export class Guard {
    * those with different settings one after the other. A commit fails the write if another transaction stays open and
    * silent for 5 s, unless the route is `atomic`. `SET LOCAL ROLE` lasts until the end of the transaction that sets it.
    *
+   * Call this first in the handler, and take advisory locks through its result too. A handler that never calls it gets
+   * `409 outcome_unknown` if its resource has changed meanwhile. If it has waited for something without using `pg`, any
+   * change of a protected row outside a guarded write has that effect. Middleware must never serve a guarded write
+   * itself, because a lookup would find no record of it.
+   *
+   * On the guard's connection, a statement's `name` is ignored and a listener ends with its client's release, because
+   * the ORM client of the next write gets the same connection.
+   *
+   * If middleware checks out a client for each request, pass that as `usual`, and give the guard a separate pool.
+   * Requests that each hold one connection and wait for a second can exhaust a shared pool.
+   *
    * @param request - The request that the handler was given, or Hono's context.
    * @param usual - The application's pool or client of `pg`, its Sequelize, or its TypeORM data source. A single
    * client needs the option `prepare`. With Sequelize, pass a transaction of the result to each call of a model.
@@ -100,6 +131,11 @@ export class Guard {
   ): Db;
   /**
    * Does the same for an ORM that takes a pool.
+   *
+   * For Prisma 8, `open` is `(pool) => postgres({ contract, pg: pool, verifyContractSignature: false })`. Without the
+   * last option, each write would read the contract's signature again. For Prisma 7, it returns
+   * `new PrismaClient({ adapter: new PrismaPg(pool) })`, and for Drizzle `drizzle(pool)`. Prisma commits after a nested
+   * write, such as a `create` with its children.
    *
    * @param request - The request that the handler was given, or Hono's context.
    * @param usual - The application's client, such as that of Prisma or Drizzle.

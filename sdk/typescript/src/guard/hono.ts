@@ -75,7 +75,12 @@ export type AddHonoRoute<E extends Env> = (<
     handler: WriteHandler<Command, Context<E, Path, InputOf<M>>>,
   ) => void);
 
-/** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
+/**
+ * Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`.
+ *
+ * Pass the application that you serve, and declare the routes of a mounted router with `under`. Pass a route's
+ * validators in its option `middleware`.
+ */
 export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRoutes<E> {
   const table = new RouteTable<Context<E>>(guard);
   const routes = new HonoRoutes(app, table, "", app);

@@ -32,6 +32,8 @@ interface Call {
 /**
  * Returns the `operation` and `failed` of a JSON-RPC endpoint. A response with `error` has failed.
  *
+ * An agent cannot send a write in a batch, or a call without `id`. A replay has the retry's `id`.
+ *
  * @param methods - The methods that agents may call, including those that read.
  */
 export function jsonRpc(methods: Operations): Protocol {
@@ -55,6 +57,8 @@ export function jsonRpc(methods: Operations): Protocol {
 /**
  * Returns the `operation` and `failed` of an MCP server. The protocol's own methods are reads. A call has failed if
  * it returns `error` or `isError`, or asks for input.
+ *
+ * An agent cannot send a write in a batch, a call without `id`, or a task.
  *
  * @param tools - The tools that agents may call, including those that read.
  */

@@ -59,6 +59,28 @@ _MAX_OBSERVED_LEASES = 1024
 class Guard:
     """Guards one tenant's writes to one database. Threads and tasks can share it.
 
+    Handlers can use psycopg 3, the Django ORM, SQLAlchemy 2, SQLModel or Flask-SQLAlchemy. With FastAPI and
+    Starlette, SQLAlchemy can also use asyncpg. With psycopg 3 and libpq 14 or later, the guard adds two round
+    trips to the handler's own statements. It needs more with asyncpg, and for a handler in autocommit mode,
+    as in Django. Its own statements bypass the ORM's query log, and it logs to `ringfence.guard`.
+
+    The guard calls `agent` after middleware, Flask's hooks, FastAPI's dependencies and Django REST
+    framework's authentication, but before a view's decorators. It marks an agent's statements in psycopg 3,
+    asyncpg and any SQLAlchemy engine for PostgreSQL, so that they cannot change a protected row outside a
+    guarded write.
+
+    It cannot mark a statement of another driver or process, one sent through psycopg's `pgconn`, or one in a
+    thread or a queue that lacks the request's context variables. With psycopg2, it marks only what SQLAlchemy
+    executes, and not a raw connection's statement or the `FETCH` of a streamed result. It also misses an
+    agent that authenticates only inside a WebSocket or a Socket.IO event, because `agent` gets the request
+    that opens the connection.
+
+    A guarded view can call another of the same guard. Both are one write, with the outer route's command and
+    response. In FastAPI, a route in `unguarded` can write unchecked through such a call.
+
+    If it detects a transaction pooler, the guard turns prepared statements off on the psycopg connections
+    that it writes through.
+
     Args:
         database: A connection string, or a function that opens a psycopg connection, for background work.
             It must be the database that the handlers write to.

@@ -101,6 +101,11 @@ def guarded(
     The view is a function, or a method of a `View`, an `APIView` or a `ViewSet`. Put this below `api_view`
     and `action`. It runs in `transaction.atomic(using)`, and returns a response or JSON. Other `methods` get
     a 405. `options` are those of `Route`. A `protected` view gets no `write`, and can also serve reads.
+
+    The guard checks only the database `using`. In another one, it rejects an agent's updates and deletions,
+    but misses those that are made by a database function, through a database view, or in an external effect.
+
+    For a class from another package, assign the method, as in `Detail.put = guarded(…)(Detail.put)`.
     """
     route = Route(resource, action, **options)
     if isinstance(methods, str):
@@ -288,6 +293,14 @@ def guard_router(
     its `queryset` has a model with its own resources, whose rows, parts and children are all in the database
     `using`. Handlers that you have decorated stay as they are.
 
+    The guard cannot see what a serializer omits, so a `retrieve` in `direct` that shows less would excuse an
+    edit that the agent has not seen. Call this without `direct` for such an API version. If a header selects
+    the version, add a separate route that always shows everything.
+
+    A write to a model in `parts` changes its parent's resource, which the part's URL does not name. So its
+    view set stays closed until you give it a `resource` in `options`. An agent's lease must then cover that
+    name and the parent.
+
     Args:
         guard: The guard.
         routers: Routers with all their view sets, or lists of URL patterns that include routers.
@@ -351,7 +364,11 @@ def _tagged(response: HttpResponse, headers: dict[str, str] | None) -> HttpRespo
 
 
 class LookupMiddleware(MiddlewareMixin):
-    """Answers lookups, sends read positions and checks undeclared routes. Put this last in `MIDDLEWARE`."""
+    """Answers lookups, sends read positions and checks undeclared routes. Put this last in `MIDDLEWARE`.
+
+    A job's lookups must pass your login middleware, so give the worker's HTTP client to `take`, as in
+    `client.take(job_id, http=http)`. If the login selects a database, also list its header in `routing`.
+    """
 
     def process_request(self, request: HttpRequest) -> HttpResponse | None:
         """Refuse an agent's read for which no position could be taken."""

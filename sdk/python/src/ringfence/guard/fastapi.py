@@ -47,6 +47,10 @@ def guarded(
 
     A header or cookie that only an entry of `dependencies=[…]` declares counts as the caller's credential if
     its last word is `token`, `secret` or `signature`. It is then not in the command.
+
+    The command also omits the headers and cookies that only dependencies declare, if they have common names
+    for the caller, such as `X-API-Key`. If such a header changes the effect, for example by selecting the
+    account to charge, list it in `command_headers`. List a credential with another name in `ignore`.
     """
     route = Route(resource, action, **options)
     return lambda handler: Decorated(guard, route, handler, database).as_function()
@@ -69,6 +73,8 @@ def guard_router(
     `shop/@post/products`. The actions are `edit` for PUT and PATCH, `delete` and `post`, or below a row's
     path one such as `publish.post`. Handlers that you have decorated stay as they are, and so do the routes
     that the guard's `unguarded` lists.
+
+    Resources and actions are derived from paths, so adapt your rules if you move a route.
 
     Args:
         guard: The guard.
@@ -129,6 +135,8 @@ def install(app: fastapi.FastAPI) -> None:
 
     When the application starts, it then checks the database of each guarded route. The validation errors of
     guarded routes get ringfence's error codes, unless the application has its own handler for them.
+
+    Call this on the outermost application.
     """
     if asgi.is_installed(app):
         return

@@ -24,6 +24,9 @@ _PARAMETER = re.compile(rf"[\[\]]*({'|'.join(_MEMBERS)}|id|documentId|doc_id|que
 def graphql(mutations: Table) -> Operations:
     """Make every query a read, and refuse the mutations that are not listed. A response with `errors` fails.
 
+    An agent cannot send several mutations at once, a mutation by GET or in a batch, a persisted query or an
+    upload.
+
     Args:
         mutations: For the name of each root field, its action, `{"read": True}`, `{"unguarded": True}`, or a
             write's `action`, `resource` and options. `resource` can be a function of the arguments.

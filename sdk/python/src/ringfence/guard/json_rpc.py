@@ -20,6 +20,8 @@ _MCP_HEADERS = ("mcp-session-id", "mcp-protocol-version", "mcp-method", "mcp-nam
 def json_rpc(methods: Table) -> Operations:
     """Refuse the methods that are not listed. A response with `error` fails, and a replay has the retry's ID.
 
+    An agent cannot send a write in a batch, or a call without `id`.
+
     Args:
         methods: For each method, its action, `{"read": True}`, `{"unguarded": True}`, or a write's `action`,
             `resource` and options. `resource` can be a function of the parameters.
@@ -29,6 +31,8 @@ def json_rpc(methods: Table) -> Operations:
 
 def mcp(tools: Table) -> Operations:
     """Like `json_rpc`, by the name of each tool. The protocol's other methods are reads, and `isError` fails.
+
+    A request for input fails too. An agent cannot send a write in a batch, a call without `id`, or a task.
 
     Args:
         tools: As the `methods` of `json_rpc`. `resource` can be a function of the tool's arguments.

@@ -1,4 +1,9 @@
-"""Protects the tables of SQLAlchemy, SQLModel and Flask-SQLAlchemy."""
+"""Protects the tables of SQLAlchemy, SQLModel and Flask-SQLAlchemy.
+
+SQLAlchemy skips the `UPDATE` of an unchanged value, which would hide a conflict. So in an agent's write, the
+guard updates the row of each object whose column or many-to-one relationship the handler has assigned. That
+runs no `onupdate`.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any

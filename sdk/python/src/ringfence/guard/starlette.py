@@ -30,7 +30,10 @@ __all__ = ["endpoint", "etag", "guarded", "install"]
 
 
 def install(app: Starlette) -> None:
-    """Serve lookups and discovery, respond to a `Rejection`, and check the set-up and undeclared routes."""
+    """Serve lookups and discovery, respond to a `Rejection`, and check the set-up and undeclared routes.
+
+    Call this on the outermost application.
+    """
     if not asgi.is_installed(app):
         asgi.install(app, list, asgi.check_factory)
 
@@ -49,6 +52,13 @@ def endpoint(
 
     The application's own route or mounted application serves the path. People's requests pass untouched. This
     calls `install`, and makes the lifespan of a Starlette application start the guard.
+
+    A write includes the path's dependencies and background tasks, and the guard does not see which headers
+    they read. List those that change the effect in `command_headers`.
+
+    A response is not stored if it selects a credential under any alias, or has one in a tool's JSON text. The
+    agent gets a write's response only after the commit, so the handler cannot ask it for input. A response
+    that has begun must end within 30 s.
 
     Args:
         guard: The guard.

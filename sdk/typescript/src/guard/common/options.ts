@@ -28,6 +28,10 @@ export interface GuardOptions extends Partial<RecordSettings> {
    * Runs first in each transaction of an agent's write, before the guard reads a row. Use it for local settings,
    * such as a tenant. It also runs for rejections and replays, so it must not write. A local setting ends with a
    * real commit, so this runs again after each. It does not run for `routes.etag`, which precedes authentication.
+   *
+   * An agent's statements have the role, settings and type parsers of the guard's pool, so configure that like your
+   * usual client. Set a tenant with `set_config('app.tenant', $1, true)`, whose `true` keeps the connection's next
+   * request from inheriting it.
    */
   prepare?(this: void, db: ClientBase, request: unknown): unknown;
   /** Saved keys. They pin the cluster, and let the service start while it is unreachable or without a token. */

@@ -75,7 +75,13 @@ export interface Protocol<Context = unknown> {
   writes?: Map<string, OperationOptions>;
 }
 
-/** The options of an endpoint. `Context` is the framework's request. */
+/**
+ * The options of an endpoint. `Context` is the framework's request.
+ *
+ * A response is not stored if it selects a credential under any alias, or has one in a tool's JSON text. The agent gets
+ * a write's response only after the commit, so the handler cannot ask it for input. A response that has begun must end
+ * within 30 s.
+ */
 export interface EndpointOptions<Context> extends Protocol<Context> {
   /** The start of the resource of each write that names none, as `shop` in `shop/@createOrder`. */
   prefix: string;

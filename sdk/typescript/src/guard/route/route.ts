@@ -50,7 +50,12 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
    * library such as Zod, whose issues give `400 invalid_field`. Default: the body.
    */
   command?: ((body: unknown, req: Context) => Command | Promise<Command>) | StandardSchema<Command>;
-  /** Headers that change the effect, and so are part of the fingerprint. The guard adds any other that it sees the handler read. */
+  /**
+   * Headers that change the effect, and so are part of the fingerprint. The guard adds any other that it sees the
+   * handler read. A retry with another value gets `422 fingerprint_conflict`, if the response is stored. An approved
+   * write that reads an unlisted header is rolled back and asks again, or after a real commit or the claim of an effect
+   * has an unknown outcome. The retry of an effect with an unknown outcome is not compared with an unlisted header.
+   */
   commandHeaders?: string[];
   /** Query parameters that the route accepts. Those that are sent are part of the fingerprint. */
   query?: string[];
@@ -79,6 +84,10 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
    * With true, the handler's commits are savepoints, so that a failure undoes them all. That is wrong if the handler has
    * an effect outside the database, such as a payment after a marker. With false, they are real. Default: they are real,
    * but once the handler has committed twice, the route refuses agents until you choose.
+   *
+   * For an agent, any change after the first commit counts as a second. For a person, the guard counts the explicit
+   * commits after an `INSERT`, `UPDATE`, `DELETE` or `MERGE`, and records the route in the background. If you have
+   * corrected a handler, clear the list with `UPDATE ringfence.history SET repeated_commits = DEFAULT`.
    */
   atomic?: boolean;
   /**
@@ -96,6 +105,11 @@ export interface WriteRouteOptions<Command, Context>
   /**
    * Shows an approver the rows that a write changes. The guard runs the handler before the approval and rolls it
    * back, so set this only if a rollback undoes all that the handler does. This needs `protected`. Default: false.
+   *
+   * A listener for the end of the response also runs after a dry run, so start a task there only if the response has a
+   * successful status and is not a preview. A call of another guarded route would commit before the approval. The guard
+   * rejects such a call in the same process, but does not detect one over the network, or one without an agent's
+   * account.
    */
   summary?: boolean;
   /** How long the handler may run between two statements. Default: the database's limit, or 10 s if it has none. */

@@ -10,7 +10,12 @@ import type { EarlyRead } from "./recent.js";
 /** An SQL statement and the values of its parameters. */
 export type Statement = readonly [sql: string, values?: unknown[]];
 
-/** An admitted write. It is valid until the handler returns or throws. */
+/**
+ * An admitted write. It is valid until the handler returns or throws.
+ *
+ * A route whose handler takes this serves only agents. If middleware has read the version, check it before the first
+ * query. That check needs a `node:http` server, and does not cover a cached version.
+ */
 export class Write {
   /**
    * The client of the write's transaction. Send every statement through it or through `guard.db`.

@@ -53,6 +53,10 @@ def protect_models(
     the model that declares it, and an inherited model to its parent. Django's sessions and the REST
     framework's tokens are left out, because their keys are secret.
 
+    A part's many-to-many table lacks the parent's key, so give it a resource of its own, as in
+    `resources={"shop.Transaction_tags": "shop/transaction-tags/{transaction_id}"}`. Name it after the part's
+    key and not its own, or an agent's old copy can restore a deleted tag as a new row.
+
     Args:
         exclude: The applications and models to leave alone, such as `"audit"` or `"shop.Log"`. Agents'
             handlers may change those unchecked. A table that is already protected stays so until you call

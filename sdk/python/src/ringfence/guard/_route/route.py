@@ -85,7 +85,14 @@ class Route:
     command: Callable[[Request], Any] | None = None
     """Returns the command as JSON. Default: the body. The guard adds the inputs that this does not read."""
     command_headers: Sequence[str] = ()
-    """Request headers that change the effect. The guard adds any other that it sees the handler read."""
+    """Request headers that change the effect. The guard adds any other that it sees the handler read.
+
+    That includes the reads of a FastAPI dependency, but not those of middleware or of code that iterates over
+    all headers. A retry with another value gets `422 fingerprint_conflict`, if the response is stored. An
+    approved write that reads an unlisted header is rolled back and asks again, or after a real commit or the
+    claim of an effect has an unknown outcome. The retry of an effect with an unknown outcome is not compared
+    with an unlisted header.
+    """
     ignore: Sequence[str] = ()
     """Parameters, headers, cookies and top-level members of the command that do not change the effect.
 
@@ -106,6 +113,11 @@ class Route:
     True promises that the handler has no effect outside the database. With false, its commits are real, and
     a rejection after the first leaves half a write. Default: they are real, but once the handler has
     committed twice, the route refuses agents until you choose. With `summary`, a second commit needs true.
+
+    For an agent, any change after the first commit counts as a second. For a person, the guard counts the
+    explicit commits after an `INSERT`, `UPDATE`, `DELETE` or `MERGE`, and records the route in the
+    background. If you have corrected a handler, clear the list with `UPDATE ringfence.history SET
+    repeated_commits = DEFAULT`.
     """
     idle_timeout: Duration | None = None
     """How long the handler may run between two statements. Default: the connection's limit, or 10 s."""

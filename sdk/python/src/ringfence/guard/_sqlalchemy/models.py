@@ -45,6 +45,7 @@ class ProtectedModels:
 
         Call this after your own migrations, as in Alembic's `env.py`. It joins the connection's transaction
         if there is one, and otherwise commits. Pass it to `run_sync` of an async connection.
+        It does not work with `alembic upgrade --sql`, which has no connection.
 
         If the connection has a `schema_translate_map`, this also protects the tables to which that leads.
         Their resources include the schema, as in `shop/acme/products/7`.

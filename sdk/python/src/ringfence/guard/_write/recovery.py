@@ -27,7 +27,18 @@ _UNDECIDED = (
 
 @dataclass(frozen=True)
 class Reseeded:
-    """The report of `Guard.reseed`."""
+    """The report of `Guard.reseed`.
+
+    Above the version floor, a new version is certain to differ from the lost ones only if the row lost at
+    most 2^20 (about a million) writes. If a restore also loses an earlier reseed, as when you restore one
+    backup twice, only the random size of the increase keeps the versions apart. The chance of a repeated
+    version is then about one in four million for each write of the row after either reseed.
+
+    The guard knows only the versions that guarded writes have reported. It ignores those that are 2^30 or
+    more above the floor, such as timestamps. Raise such versions, and large imported ones, yourself. A signed
+    32-bit column has room for at least 400 reseeds, less the numbers that your writes use. A 16-bit column
+    has room for none.
+    """
 
     fence: int
     """The fencing token below which grants are now rejected."""

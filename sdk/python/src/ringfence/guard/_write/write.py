@@ -12,7 +12,11 @@ from .recent import DELETED
 
 
 class Write:
-    """An admitted write. No other guarded write to its resource runs until it has ended."""
+    """An admitted write. No other guarded write to its resource runs until it has ended.
+
+    To recreate a deleted row, call `check_version(None)`, and set `version` to `version_after(stored)`. The
+    guard commits only for agents, so a handler that people share needs its own commit.
+    """
 
     def __init__(self, attempt: Attempt, db: Any) -> None:
         self._attempt = attempt
