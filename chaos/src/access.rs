@@ -103,19 +103,22 @@ impl Access {
         self.client(&self.safe_wire, &self.credential().token)
     }
 
+    /// Creates a token with a new name, and returns its secret.
+    async fn create_token(&self, role: &str) -> Result<String> {
+        let name = format!("{role}-{}", rand::random::<u32>());
+        let body =
+            serde_json::from_value(serde_json::json!({"name": name, "role": role, "tenant": "default"}))?;
+        self.operator()?.api().create_token(&body, None).await?.body.secret.context("the token has no secret")
+    }
+
+    /// Creates an admin client, without fault injection.
+    pub(crate) async fn admin(&self) -> Result<Client> {
+        self.client(&self.safe_wire, &self.create_token("admin").await?)
+    }
+
     /// Creates the client of a guard, which tries the node `first` before the others.
     pub(crate) async fn target(&self, first: u64) -> Result<Client> {
-        let name = format!("guard-{}", rand::random::<u32>());
-        let body =
-            serde_json::from_value(serde_json::json!({"name": name, "role": "target", "tenant": "default"}))?;
-        let token = self
-            .operator()?
-            .api()
-            .create_token(&body, None)
-            .await?
-            .body
-            .secret
-            .context("the token has no secret")?;
+        let token = self.create_token("target").await?;
 
         let mut urls = self.urls.clone();
         urls.retain(|(id, _)| self.members.borrow().contains(id));

@@ -71,6 +71,8 @@ async fn a_conflict_and_a_lost_lease_have_their_kinds() {
 
     let pool = WriteSet::new().shared("config/eu/**").one_of(Mode::Exclusive, ["gpu/0", "gpu/1"]);
     assert_eq!(b.lease(pool).await.unwrap().chosen().unwrap().as_str(), "gpu/1");
+    let two = WriteSet::new().some_of(2, Mode::Exclusive, ["gpu/0", "gpu/2", "gpu/3"]);
+    assert_eq!(b.lease(two).await.unwrap().members(), ["gpu/2", "gpu/3"].map(|it| it.parse().unwrap()));
 
     client.api().revoke_run(a.id(), "stop".parse().unwrap(), None).await.unwrap();
     held.cancelled().await;

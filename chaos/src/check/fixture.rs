@@ -53,6 +53,19 @@ fn write_set(text: &str) -> Vec<WriteSetEntry> {
     text.split(", ").map(entry).collect()
 }
 
+fn lease_request(key: &str, write_set: Vec<WriteSetEntry>) -> LeaseRequest {
+    LeaseRequest {
+        key: key.to_owned(),
+        run: RunId::from_bits(1),
+        write_set,
+        pool: Vec::new(),
+        pool_count: None,
+        skipped: Vec::new(),
+        ttl_ms: 1000,
+        wait_ms: 0,
+    }
+}
+
 /// Builds an operation with a fixed business key. Once started, its executor is run 1 with lease 1.
 fn intent(key: &str, number: u32, state: OperationState) -> Intent {
     let is_begun = !matches!(state, OperationState::AwaitingApproval | OperationState::Queued);
@@ -131,15 +144,14 @@ impl HistoryBuilder {
     }
 
     fn acquire_set(&mut self, workload: &str, key: &str, write_set: Vec<WriteSetEntry>) {
-        let spec = LeaseRequest {
-            key: key.to_owned(),
-            run: RunId::from_bits(1),
-            write_set,
-            pool: Vec::new(),
-            ttl_ms: 1000,
-            wait_ms: 0,
-        };
-        self.operation(None, workload, Invocation::Acquire(spec));
+        self.operation(None, workload, Invocation::Acquire(lease_request(key, write_set)));
+    }
+
+    pub(super) fn acquired_two_of(&mut self, number: u32, pool: &str, skipped: &str) -> &mut Self {
+        let (pool, skipped) = (write_set(pool), vec![skipped.parse().unwrap()]);
+        let spec = LeaseRequest { pool, pool_count: Some(2), skipped, ..lease_request("k", Vec::new()) };
+        self.operation(None, "story", Invocation::Acquire(spec));
+        self.holds(number, 1, 1000)
     }
 
     fn holds(&mut self, number: u32, fence_: u64, expires_in_ms: u64) -> &mut Self {

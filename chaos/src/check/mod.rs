@@ -16,6 +16,7 @@ mod intents;
 mod jobs;
 mod linear;
 mod log;
+mod pools;
 mod reads;
 mod responses;
 mod scopes;
@@ -93,6 +94,11 @@ const CHECKERS: &[(&str, &str, Check)] = &[
     ("no-overlap", "no two conflicting leases are held at the same log position", log::no_overlap),
     ("no-overtaking", "no lease is granted ahead of an earlier conflicting waiter", log::no_overtaking),
     (
+        "right-members",
+        "a lease gets as many members of its pool as it needs, and none that is frozen or forbidden",
+        pools::right_members,
+    ),
+    (
         "no-early-expiry",
         "no lease expires before the deadline returned to its holder",
         expiry::no_early_expiry,
@@ -120,6 +126,11 @@ const CHECKERS: &[(&str, &str, Check)] = &[
         target::no_lost_update,
     ),
     ("whole-jobs", "a job neither skips nor repeats a write", jobs::whole),
+    (
+        "stopped-jobs",
+        "a job stops only after its attempts, and keeps its write set if it has written",
+        jobs::stopped,
+    ),
     ("linear-register", "reads and writes at the target are linearizable", linear::register),
     ("linear-owner", "grants, lease ends and reads of an exclusive resource are linearizable", linear::owner),
     ("fresh-reads", "a read reflects everything acknowledged before it started", reads::fresh),

@@ -1,7 +1,7 @@
 //! The record types of a history.
 use super::{Intent, IntentRequest};
 use ringfence_protocol::{
-    ErrorCode, Fence, LeaseId, OperationId, OperationState, ResourceId, RunId,
+    ErrorCode, Fence, LeaseId, OperationId, OperationState, ResourceId, RunId, Scope,
     api::{WatchEvent, WriteSetEntry},
     problem::EndReason,
 };
@@ -71,6 +71,8 @@ pub enum Event {
         /// The job's number among those of the agent.
         job: u32,
     },
+    /// A job that has reached its `max_attempts`, just before it is continued.
+    JobStopped(StoppedJob),
     /// A row in the target of the jobs, recorded in the order of insertion.
     JobRow {
         /// The agent that assigned the job.
@@ -172,9 +174,15 @@ pub struct LeaseRequest {
     /// The requested write set. Includes a marker resource unique to the key, which links a grant in the log
     /// to this request.
     pub write_set: Vec<WriteSetEntry>,
-    /// The scopes of which the request needs any one.
+    /// The scopes of which the request needs some.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool: Vec<WriteSetEntry>,
+    /// The number of members that it needs. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool_count: Option<u32>,
+    /// The members that are frozen or forbidden from before the request until after its response.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Scope>,
     /// Lease TTL, in milliseconds.
     pub ttl_ms: u64,
     /// Maximum time in the wait queue, in milliseconds.
@@ -353,4 +361,21 @@ pub enum FaultPhase {
     Indeterminate,
     /// The fault has been reverted.
     Undone,
+}
+
+/// A stopped job, as the cluster shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoppedJob {
+    /// The agent that assigned the job.
+    pub agent: u64,
+    /// The job's number among those of the agent.
+    pub job: u32,
+    /// The number of its attempts so far.
+    pub attempts: u64,
+    /// Its limit.
+    pub max_attempts: u64,
+    /// Whether one of its writes is in effect, and its worker has not paused it.
+    pub needs_write_set: bool,
+    /// Whether it holds its write set.
+    pub has_write_set: bool,
 }

@@ -114,7 +114,16 @@ impl Agent {
         // This marker entry identifies the request's grant in the log.
         let mark = entry(&format!("key/{key}"), Mode::Optimistic);
         let write_set = write_set.into_iter().chain([mark]).collect();
-        Some(LeaseRequest { key, run, write_set, pool: Vec::new(), ttl_ms, wait_ms })
+        Some(LeaseRequest {
+            key,
+            run,
+            write_set,
+            pool: Vec::new(),
+            pool_count: None,
+            skipped: Vec::new(),
+            ttl_ms,
+            wait_ms,
+        })
     }
 
     /// Acquires a lease. Passing the same request again retries it, which only the same run can do because
@@ -128,6 +137,7 @@ impl Agent {
         let op = self.record_invocation(Invocation::Acquire(spec.clone()));
         let mut body = AcquireLease::new(spec.write_set.clone());
         body.pool.clone_from(&spec.pool);
+        body.pool_count = spec.pool_count;
         body.ttl_ms = Some(spec.ttl_ms);
         body.wait_ms = (spec.wait_ms > 0).then_some(spec.wait_ms);
         // `Api::acquire` would queue again under another key, whose lease the checkers would take for a duplicate.

@@ -1,11 +1,11 @@
-//! Lease workloads: mutual exclusion, scope trees, renewal, queueing, pools and stale holders.
+//! Lease workloads: mutual exclusion, scope trees, renewal, queueing and stale holders.
 use super::agent::{Agent, HeldLease, entry};
 use crate::wire::ClientFaults;
 use rand::RngExt;
 use ringfence_protocol::{Mode, ResourceId, api::WriteSetEntry};
 
 /// Lease TTL, short enough for leases to expire during a fault.
-const TTL_MS: u64 = 1500;
+pub(super) const TTL_MS: u64 = 1500;
 /// Range of a simulated holder pause, which exceeds the TTL.
 const ASLEEP_MS: (u64, u64) = (1600, 3500);
 
@@ -41,7 +41,7 @@ async fn write_and_leave(agent: &mut Agent, held: &HeldLease, resource: &str) {
 }
 
 /// Releases the lease with probability `chance`. Otherwise, simulates a crash and lets it expire.
-async fn release_or_crash(agent: &mut Agent, held: &HeldLease, chance: f64) {
+pub(super) async fn release_or_crash(agent: &mut Agent, held: &HeldLease, chance: f64) {
     let dies = ClientFaults::should_inject(&agent.stage.access.client_faults.dying);
     if !dies && agent.random.random_bool(chance) {
         agent.release(held).await;
@@ -115,26 +115,6 @@ pub(super) async fn queue(mut agent: Agent) {
             release_or_crash(&mut agent, &held, 0.97).await;
         }
         agent.pause(1, 30).await;
-    }
-}
-
-const MEMBERS: [&str; 2] = ["pool/a", "pool/b"];
-
-/// Queues for any member of a pool, and sometimes for a certain one.
-pub(super) async fn pools(mut agent: Agent) {
-    while !agent.should_stop() {
-        let (fixed, pool) = if agent.random.random_bool(0.2) {
-            (vec![entry(agent.one_of(&MEMBERS), Mode::Exclusive)], Vec::new())
-        } else {
-            (Vec::new(), MEMBERS.iter().map(|member| entry(member, Mode::Exclusive)).collect())
-        };
-        let Some(mut spec) = agent.lease_request(fixed, TTL_MS, 2000).await else { return };
-        spec.pool = pool;
-        if let Some(held) = agent.acquire(&spec).await {
-            agent.pause(30, 150).await;
-            release_or_crash(&mut agent, &held, 0.97).await;
-        }
-        agent.pause(10, 60).await;
     }
 }
 

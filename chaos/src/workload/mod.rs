@@ -7,7 +7,7 @@
 //! | `keepers` | Renews leases, then releases them or lets them expire. |
 //! | `late` | Keeps writing after expiry until the target rejects the write. |
 //! | `queue` | Waits for one contended resource. |
-//! | `pools` | Waits for any member of a pool, or for a certain one. |
+//! | `pools` | Waits for one or two members of a pool or for a certain one, and takes a member out. |
 //! | `repeats` | Retries requests with the same idempotency key after any outcome. |
 //! | `register` | Runs read-modify-write cycles under optimistic grants. |
 //! | `intents` | Races to create and execute operations, leaving some outcomes unknown. |
@@ -17,6 +17,7 @@ mod agent;
 mod holders;
 mod intents;
 mod jobs;
+mod pools;
 mod reads;
 mod register;
 mod retries;
@@ -159,8 +160,9 @@ pub(crate) fn spawn_agents(stage: &Arc<RunContext>, nodes: &[u64]) -> JoinSet<()
         agents.spawn(jobs::work(next("jobs")));
     }
     for _ in 0..4 {
-        agents.spawn(holders::pools(next("pools")));
+        agents.spawn(pools::take_members(next("pools")));
     }
+    agents.spawn(pools::skip_member(next("pools")));
     for node in nodes {
         agents.spawn(reads::read_loop(Arc::clone(stage), *node));
     }

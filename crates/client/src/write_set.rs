@@ -20,7 +20,8 @@ use std::{fmt::Display, str::FromStr};
 #[must_use]
 pub struct WriteSet {
     scopes: Vec<(String, Mode)>,
-    pools: Vec<Vec<(String, Mode)>>,
+    /// Each with the number of members to grant.
+    pools: Vec<(u32, Vec<(String, Mode)>)>,
 }
 
 impl WriteSet {
@@ -46,8 +47,19 @@ impl WriteSet {
 
     /// Adds a pool, of which the first free member is granted. [`LeaseView::chosen`](crate::LeaseView::chosen) returns
     /// that member. A write set can have one pool.
-    pub fn one_of<S: Into<String>>(mut self, mode: Mode, members: impl IntoIterator<Item = S>) -> Self {
-        self.pools.push(members.into_iter().map(|member| (member.into(), mode)).collect());
+    pub fn one_of<S: Into<String>>(self, mode: Mode, members: impl IntoIterator<Item = S>) -> Self {
+        self.some_of(1, mode, members)
+    }
+
+    /// Adds a pool, of which `count` members are granted together. [`LeaseView::members`](crate::LeaseView::members)
+    /// returns them.
+    pub fn some_of<S: Into<String>>(
+        mut self,
+        count: u32,
+        mode: Mode,
+        members: impl IntoIterator<Item = S>,
+    ) -> Self {
+        self.pools.push((count, members.into_iter().map(|member| (member.into(), mode)).collect()));
         self
     }
 
@@ -56,15 +68,20 @@ impl WriteSet {
         self
     }
 
+    /// Returns the number of members to grant, unless it is the default, which a node of an earlier release also takes.
+    pub(crate) fn pool_count(&self) -> Option<u32> {
+        self.pools.first().map(|(count, _)| *count).filter(|count| *count != 1)
+    }
+
     /// Returns the entries of the write set and of the pool.
     pub(crate) fn entries(&self) -> Result<(Vec<WriteSetEntry>, Vec<WriteSetEntry>), Error> {
         let pool = match self.pools.as_slice() {
             [] => Vec::new(),
             // The cluster would take an empty pool for none, and grant the rest.
-            [members] if !members.is_empty() => entries_of(members)?,
+            [(_, members)] if !members.is_empty() => entries_of(members)?,
             _ => {
                 return Err(Error::Invalid(
-                    "call `one_of` only once, and with at least one scope".to_owned(),
+                    "call `one_of` or `some_of` only once, and with at least one scope".to_owned(),
                 ));
             }
         };

@@ -170,7 +170,8 @@ impl State {
 
     /// Rejects a request for the scopes that the cluster itself adds to the leases of jobs.
     fn check_reserved_scopes(&self, request: &RequestKind) -> Result<(), Refusal> {
-        let mut entries = request.write_set().iter().chain(request.pool());
+        let mut entries =
+            request.write_set().iter().chain(request.pool().into_iter().flat_map(|pool| pool.iter()));
         if self.features().has_private_scopes() && entries.any(|entry| is_private(&entry.scope)) {
             return Err(invalid(
                 "write_set",

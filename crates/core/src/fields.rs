@@ -1,5 +1,5 @@
 //! Checks of single fields, which the requests of all features share.
-use crate::{limits, outcome::Refusal};
+use crate::{lease::command::Pool, limits, outcome::Refusal};
 use alloc::{
     collections::BTreeMap,
     format,
@@ -46,29 +46,19 @@ pub(crate) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
     scopes.iter().filter(|scope| !scope.is_subtree()).try_for_each(check_min_segments)
 }
 
-/// Returns a pool without the members that overlap the request's fixed scopes, because it could never choose those.
-///
-/// An invalid pool is returned as it is, so that its error names what the client has sent.
-#[must_use]
-pub fn choosable_members(write_set: &[WriteSetEntry], pool: &[WriteSetEntry]) -> Vec<WriteSetEntry> {
-    if write_set.len() > MAX_WRITE_SET || pool.len() > MAX_POOL {
-        return pool.to_vec();
-    }
-    let is_apart =
-        |member: &&WriteSetEntry| write_set.iter().all(|fixed| !fixed.scope.overlaps(&member.scope));
-    let members: Vec<_> = pool.iter().filter(is_apart).cloned().collect();
-    if members.is_empty() { pool.to_vec() } else { members }
-}
-
 /// Checks a write set together with its pool, which is empty if the request has none.
-pub(crate) fn check_entries(write_set: &[WriteSetEntry], pool: &[WriteSetEntry]) -> Result<(), Refusal> {
+pub(crate) fn check_entries(write_set: &[WriteSetEntry], pool: &Pool) -> Result<(), Refusal> {
+    if let Some(count) = pool.explicit_count() {
+        check_count("pool", pool.len(), 1..=MAX_POOL)?;
+        check_range("pool_count", count.into(), &(1..=pool.len() as u64))?;
+    }
     if pool.is_empty() {
         return check_write_set(write_set);
     }
-    // The chosen member joins the write set.
-    check_count("write_set", write_set.len(), 0..=MAX_WRITE_SET - 1)?;
+    // The chosen members join the write set.
+    check_count("write_set", write_set.len(), 0..=MAX_WRITE_SET - pool.count())?;
     check_count("pool", pool.len(), 1..=MAX_POOL)?;
-    let entries = || write_set.iter().chain(pool);
+    let entries = || write_set.iter().chain(pool.iter());
     entries().try_for_each(|entry| check_breadth(&entry.scope, entry.mode))?;
 
     let scopes: Vec<_> = entries().map(|entry| &entry.scope).collect();

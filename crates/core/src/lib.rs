@@ -65,7 +65,6 @@ pub use collections::OrdMap;
 #[doc(hidden)]
 pub use collections::accesses::map_accesses;
 pub use command::{Actor, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind};
-pub use fields::choosable_members;
 pub use format::DecodeError;
 pub use freeze::command::{FreezeExtent, FreezeRequest, UnfreezeRequest};
 pub use gateway::command::{GatewayRequest, WriteIds};
@@ -78,7 +77,7 @@ pub use job::state::private_scopes::{is_private as is_private_scope, requested_e
 pub use job::{
     archive::JobLocation,
     identity::JobRuns,
-    read::{JobCounts, JobQuery},
+    read::{AbandonedWrite, JobCounts, JobQuery},
 };
 pub use lease::command::presence::{Presence, PresenceReport, ReporterId};
 pub use lease::command::{BreakGlassRequest, LeaseAttributes, Pool, Terms};

@@ -565,8 +565,8 @@ fn of_deadlock(cycle: &[WaitsFor]) -> String {
 
 fn of_held_pool(lease: LeaseId, scope: &Scope) -> String {
     format!(
-        "the run already holds or awaits every member of the pool, such as {scope} under {lease}, and cannot wait for \
-         itself; give each concurrent task its own run"
+        "the pool has too few members besides those that the run already holds or awaits, such as {scope} under \
+         {lease}, and a run cannot wait for itself; give each concurrent task its own run"
     )
 }
 
@@ -635,6 +635,12 @@ fn of_job(refusal: &JobRefusal) -> String {
         }
         JobRefusal::Finished => "has finished, so there is nothing to do; give a new job a new name",
         JobRefusal::Paused => "is paused; assign the job again to continue it",
+        JobRefusal::Stopped(max) => {
+            return format!(
+                "has stopped, because it reached its `max_attempts` of {max}; see the failures with `ringfence why`, and \
+                 run `ringfence job continue` with an orchestrator's token"
+            );
+        }
         JobRefusal::Retired => {
             "has the name of a job whose history is no longer retained; give a new job a new name, or check that job's writes and assign it with `redo`"
         }

@@ -1,8 +1,8 @@
 //! Mixes of requests at the limits of the state machine. A test counts the steps of each entry, and a benchmark times it.
 use crate::world::{World, entry};
 use ringfence_core::{
-    Actor, ClientRequest, Command, LeaseAttributes, Now, Outcome, Presence, PresenceReport, Reply,
-    ReporterId, Request, RequestKind, State, Terms, level, limits,
+    Actor, ClientRequest, Command, FreezeRequest, LeaseAttributes, Now, Outcome, Pool, Presence,
+    PresenceReport, Reply, ReporterId, Request, RequestKind, State, Terms, level, limits,
 };
 use ringfence_protocol::{LeaseId, Mode, RunId, Timestamp, api::WriteSetEntry};
 
@@ -22,7 +22,7 @@ pub struct Mix {
 }
 
 /// The worst mixes that are known.
-pub const WORST: [Mix; 7] = [
+pub const WORST: [Mix; 8] = [
     Mix { name: "a dead client's 256 waits, beside a pool", run: dead_client_beside_a_pool },
     Mix { name: "1,000 waiters for 256 members", run: waiters_for_one_pool },
     Mix { name: "1,000 readers of 256 scopes", run: readers_behind_a_writer },
@@ -30,6 +30,7 @@ pub const WORST: [Mix; 7] = [
     Mix { name: "75,000 waiters below one subtree", run: waiters_below_a_subtree },
     Mix { name: "a chain of 75,000 waiting runs", run: chain_of_runs },
     Mix { name: "a deadlock of 256 runs", run: deadlock_after_a_grant },
+    Mix { name: "1,000 waiters for half of 256 members", run: waiters_for_half_a_pool },
 ];
 
 /// A state machine at one level, all of whose entries are measured.
@@ -76,11 +77,11 @@ impl<'a> Cluster<'a> {
         &mut self,
         run: RunId,
         write_set: &[WriteSetEntry],
-        pool: &[WriteSetEntry],
+        pool: Pool,
         terms: Terms,
     ) -> Option<LeaseId> {
         let id = LeaseId::from_bits(self.world.id());
-        let attributes = LeaseAttributes { pool: pool.to_vec().into(), ..LeaseAttributes::default() };
+        let attributes = LeaseAttributes { pool, ..LeaseAttributes::default() };
         let write_set = write_set.to_vec();
         let request = RequestKind::Acquire { id, run: None, write_set, terms, attributes, break_glass: None };
         if matches!(self.ask("acquire", Actor::Run(run), request).reply.ok()?.reply, Reply::Waiting(_)) {
@@ -90,6 +91,10 @@ impl<'a> Cluster<'a> {
     }
 
     fn acquire(&mut self, run: RunId, write_set: &[WriteSetEntry], pool: &[WriteSetEntry]) -> LeaseId {
+        self.acquire_with(run, write_set, pool.to_vec().into())
+    }
+
+    fn acquire_with(&mut self, run: RunId, write_set: &[WriteSetEntry], pool: Pool) -> LeaseId {
         let terms = Terms { wait_ms: HOUR_MS, ..Terms::ttl(HOUR_MS) };
         self.try_acquire(run, write_set, pool, terms).expect("the mix is within the limits")
     }
@@ -210,6 +215,34 @@ fn waiters_for_one_pool(cluster: &mut Cluster<'_>) {
     cluster.pass_hours();
 }
 
+/// Each waiter reserves the members that those before it cannot use, and a freeze then makes them all choose again.
+fn waiters_for_half_a_pool(cluster: &mut Cluster<'_>) {
+    let (holder, members) = (cluster.run(), scopes("gpu/rack", WIDTH, Mode::Exclusive));
+    let count = 1000 / cluster.divisor;
+    let held = [&members[..100], &members[100..]].map(|part| cluster.acquire(holder, part, &[]));
+    let queue = |number: usize| {
+        let run = cluster.run();
+        cluster.acquire_with(run, &[], Pool::of(&[], &members[100 - number.min(100)..], Some(128)))
+    };
+    let waiters: Vec<_> = (0..count).map(queue).collect();
+    cluster.release(held[0]);
+    cluster.pass(0);
+    cluster.read_queue(waiters[count / 2]);
+
+    let admin = cluster.world.token("default", "admin", "root");
+    for frozen in [true, false] {
+        let scopes = members.iter().step_by(64).map(|member| member.scope.clone()).collect();
+        let request = FreezeRequest { frozen, reason: "broken".parse().unwrap(), scopes };
+        cluster.ask("change of a freeze", admin, RequestKind::Freeze(Box::new(request))).reply.unwrap();
+        cluster.pass(0);
+    }
+
+    cluster.release(held[1]);
+    cluster.pass(0);
+    cluster.expect_held(1);
+    cluster.pass_hours();
+}
+
 fn readers_behind_a_writer(cluster: &mut Cluster<'_>) {
     let (writer, files) = (cluster.run(), scopes("files/src", WIDTH, Mode::Shared));
     let held = cluster.acquire(writer, &one("files/src/**"), &[]);
@@ -322,6 +355,7 @@ fn random_requests(
     let files = scopes(&directory, WIDTH - 1, mode);
     let pool =
         scopes(&format!("gpu/{}", random.usize(..2)), [1, 4, WIDTH][random.usize(..3)], Mode::Exclusive);
+    let pool = Pool::of(&[], &pool, u32::try_from([1, pool.len().div_ceil(2)][random.usize(..2)]).ok());
     let terms = Terms {
         wait_ms: [3000, HOUR_MS][random.usize(..2)],
         lock_delay_ms: [0, 4000][random.usize(..2)],
@@ -338,12 +372,12 @@ fn random_requests(
 
         let file = &files[request % files.len()..][..1];
         leases.extend(match shape {
-            0 => cluster.try_acquire(run, file, &[], terms),
-            1 => cluster.try_acquire(run, &files, &[], terms),
-            2 => cluster.try_acquire(run, &[entry(&format!("{directory}/**"), mode)], &[], terms),
-            3 => cluster.try_acquire(run, &[], &pool, terms),
-            4 => cluster.try_acquire(run, file, &pool, terms),
-            _ => cluster.try_acquire(run, &files, &pool, terms),
+            0 => cluster.try_acquire(run, file, Pool::default(), terms),
+            1 => cluster.try_acquire(run, &files, Pool::default(), terms),
+            2 => cluster.try_acquire(run, &[entry(&format!("{directory}/**"), mode)], Pool::default(), terms),
+            3 => cluster.try_acquire(run, &[], pool.clone(), terms),
+            4 => cluster.try_acquire(run, file, pool.clone(), terms),
+            _ => cluster.try_acquire(run, &files, pool.clone(), terms),
         });
     }
 }

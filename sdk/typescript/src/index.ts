@@ -42,6 +42,7 @@ export {
   WriteRejected,
 } from "./common/errors.js";
 export { type FetchOptions, gatewayFetch, type GatewayOptions, guardFetch } from "./fetch.js";
+export type { OutgoingRequest } from "./request/classify.js";
 export { resourcesToRead } from "./request/evidence.js";
 export { canonicalJson, fingerprint } from "./common/fingerprint.js";
 export type { LeaseOptions } from "./lease/holder.js";
@@ -49,7 +50,7 @@ export type { Lease, StepOptions, TakenLease } from "./lease.js";
 export { isResourceId, resourceId, scopeFromName } from "./common/names.js";
 export type { Attempt } from "./once/attempt.js";
 export type { OnceFunction, OnceOptions, OnceWork } from "./once/once.js";
-export { oneOf, type OneOf, type PooledScopes, type Scope, type Scopes } from "./common/options.js";
+export { oneOf, someOf, type OneOf, type PooledScopes, type Scope, type Scopes } from "./common/options.js";
 export type { JobWaitOptions } from "./job/readiness.js";
 export type { Run } from "./run.js";
 export type { History, HistoryWrite } from "./job/history.js";

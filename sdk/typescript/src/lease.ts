@@ -28,8 +28,10 @@ export class Lease {
   readonly id: string;
   /** The fencing token. */
   readonly fence: number;
-  /** The member of the pool that was granted, or `undefined` without a pool. */
+  /** The member of the pool that was granted, or the first of several. `undefined` without a pool. */
   readonly chosen: string | undefined;
+  /** All members of the pool that were granted, in its order. */
+  readonly members: readonly string[];
   /** Earlier holders that ended uncleanly, with their unknown operations. */
   readonly previous: readonly PreviousHolder[];
   readonly #run: Run;
@@ -42,6 +44,7 @@ export class Lease {
     this.id = state.id;
     this.fence = state.fence;
     this.chosen = info.chosen;
+    this.members = info.members ?? (info.chosen === undefined ? [] : [info.chosen]);
     this.previous = info.previous;
     this.#run = run;
     this.#holder = holder;

@@ -55,13 +55,14 @@ pub(crate) async fn create(
         id: RunId::from_bits(ids::ulid_bits()),
         reservation,
         job: body.job.clone(),
-        pool: ringfence_core::choosable_members(&body.write_set, &body.pool).into(),
+        pool: ringfence_core::Pool::of(&body.write_set, &body.pool, body.pool_count),
         write_set: body.write_set,
         workers: body.workers,
         allow: body.allow,
         expires_in_ms: body.expires_in_ms.unwrap_or(DEFAULT_EXPIRY_MS),
         wait_ms,
         lifetime_ms: body.lifetime_ms.unwrap_or(DEFAULT_LIFETIME_MS),
+        max_attempts: body.max_attempts,
     };
     let request = JobRequest::CreateStrict { new, redo: body.redo };
     let waiter = (wait_ms > 0).then_some(reservation);
@@ -86,7 +87,8 @@ pub(crate) async fn create(
 /// Continue a job with its stored write set and options.
 ///
 /// The job's assigner or a listed worker can call this with any of its IDs, and can repeat the call. It returns the ID
-/// of an open job, and assigns a paused or expired one again.
+/// of an open job, and assigns a paused or expired one again. A job that has reached its `max_attempts` gets them again,
+/// unless the caller has a worker's token.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/continue", operation_id = "continue_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = Option<ContinueAssignment>,

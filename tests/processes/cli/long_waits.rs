@@ -72,6 +72,28 @@ fn a_command_waits_for_a_pool_and_reports_each_holder() {
 }
 
 #[test]
+fn a_command_gets_several_members_and_a_busy_lease_has_its_own_exit_code() {
+    let local = Local::start();
+    let exec = |script: &str| {
+        let options =
+            ["--one-of", "staging/c", "--count", "2", "--conflict-exit-code", "75", "--", "sh", "-c", script];
+        local.command(&[&["lease", "exec"][..], &POOL, &options].concat()).output().unwrap()
+    };
+    hold(&local, "nightly", "staging/a");
+    let done = exec("echo $RINGFENCE_CHOSEN; exit 3");
+    assert_eq!(
+        (stdout(&done).trim(), done.status.code()),
+        ("staging/b staging/c", Some(3)),
+        "{}",
+        stderr(&done)
+    );
+
+    hold(&local, "hotfix", "staging/b");
+    let busy = exec("echo started");
+    assert_eq!((stdout(&busy).trim(), busy.status.code()), ("", Some(75)), "{}", stderr(&busy));
+}
+
+#[test]
 fn a_suspended_command_is_told_that_it_lost_its_place() {
     let local = Local::start();
     let (held, run) = (hold(&local, "nightly", "staging/a"), local.json(&["run", "create", "deploy"]));

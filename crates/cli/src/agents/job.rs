@@ -18,8 +18,8 @@ use ringfence_client::Client;
 use ringfence_protocol::{
     ErrorCode, Reason, Role, RunId, Scope,
     api::{
-        AssignedJob, AttemptEnd, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt,
-        JobFilter, JobState, ResolveStep, StepResolution, StuckBecause, UnappliedCall, WriteSetEntry,
+        AssignedJob, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt, JobFilter,
+        JobState, ResolveStep, StepResolution, StuckBecause, UnappliedCall, WriteSetEntry,
     },
 };
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
@@ -41,6 +41,9 @@ pub(crate) enum JobCommand {
         /// job's command finds it in RINGFENCE_CHOSEN.
         #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = scope::entry)]
         pool: Vec<WriteSetEntry>,
+        /// Number of the --one-of members to reserve together. Default: 1.
+        #[arg(long = "count", value_name = "NUMBER", requires = "pool")]
+        pool_count: Option<u32>,
         /// Name of another token that may take the job; may be repeated. A final `*` matches any rest.
         #[arg(long = "worker", value_name = "NAME")]
         workers: Vec<String>,
@@ -56,13 +59,17 @@ pub(crate) enum JobCommand {
         /// Time for the job with all its attempts, from the reservation of its write set. Default: 1 day.
         #[arg(long = "lifetime", value_name = "DURATION", value_parser = duration_ms)]
         lifetime_ms: Option<u64>,
+        /// Number of attempts in a row without progress after which the job waits for `job continue`, up to 100. Default:
+        /// unlimited.
+        #[arg(long, value_name = "NUMBER")]
+        max_attempts: Option<u32>,
         /// Reopen a job that has finished or was canceled, and let it repeat the writes that a database restore has lost.
         #[arg(long)]
         redo: bool,
     },
-    /// Continue a paused or expired job with its stored write set and options, and print the ID to pass to a worker.
+    /// Continue a paused, stopped or expired job with its stored write set and options, and print the ID to pass to a worker.
     ///
-    /// For a job that is open, this prints its ID and changes nothing.
+    /// For any other job that is open, this prints its ID and changes nothing.
     Continue {
         /// Name or ID of the job.
         job: Reason,
@@ -117,7 +124,7 @@ pub(crate) struct ResolveArgs {
 }
 
 const STUCK_INCLUDES_RETRIES: &str = "note: a stuck job may only be retrying or slow, and a cancel can leave it half done, so \
-    run `ringfence why JOB` first; in a script, keep those with `attention`, or whose `stuck_because` is `denied`";
+    run `ringfence why JOB` first; in a script, keep those with `attention` or `is_stopped`, or whose `stuck_because` is `denied`";
 
 pub(crate) async fn run(
     command: JobCommand,
@@ -135,11 +142,13 @@ pub(crate) async fn run(
             job,
             scopes,
             pool,
+            pool_count,
             workers,
             allow,
             wait_ms,
             expires_in_ms,
             lifetime_ms,
+            max_attempts,
             redo,
         } => {
             scope::note_parents(scopes.iter().chain(&pool).map(|entry| &entry.scope));
@@ -147,7 +156,8 @@ pub(crate) async fn run(
             (request.workers, request.allow) = (workers, (!allow.is_empty()).then_some(allow));
             (request.wait_ms, request.expires_in_ms, request.lifetime_ms) =
                 (wait_ms, expires_in_ms, lifetime_ms);
-            (request.pool, request.redo) = (pool, redo);
+            (request.pool, request.pool_count, request.redo) = (pool, pool_count, redo);
+            request.max_attempts = max_attempts;
 
             let assigned = client.assign_job(&request).await?.body;
             print_result(how, &assigned, || assigned.id.to_string()).map(|()| ExitCode::SUCCESS)
@@ -263,6 +273,7 @@ impl Rows for AssignedJob {
             unapplied,
             awaited(self),
             advice(self),
+            stop(self),
             holdup(self),
         ];
         let text = sections.into_iter().flatten().collect::<Vec<_>>().join("\n\n");
@@ -273,7 +284,20 @@ impl Rows for AssignedJob {
 /// Returns the name under which the runbook lists the reason that a job is stuck.
 fn stuck_cause(job: &AssignedJob) -> Option<&'static str> {
     let attention = job.attention.as_ref().map(|attention| attention.cause.as_str());
-    attention.or(job.stuck_because.map(StuckBecause::as_str)).or(job.idle_attempts.map(|_| "no_progress"))
+    let stopped = job.is_stopped.then_some("max_attempts");
+    attention
+        .or(stopped)
+        .or(job.stuck_because.map(StuckBecause::as_str))
+        .or(job.idle_attempts.map(|_| "no_progress"))
+}
+
+fn stop(job: &AssignedJob) -> Option<String> {
+    let max = job.max_attempts.filter(|_| job.is_stopped)?;
+    Some(format!(
+        "The job has reached its `max_attempts` of {max}. Remove the cause, run `ringfence job continue {}`, and send the \
+         printed ID to a worker.",
+        job.id
+    ))
 }
 
 fn holdup(job: &AssignedJob) -> Option<String> {
@@ -364,7 +388,7 @@ fn advice(job: &AssignedJob) -> Option<String> {
         return Some(format!(
             "The last {} attempts have applied no write. Check the worker's log and the job's requests for approval. The \
              runbook lists this as `no_progress`.",
-            job.idle_attempts?
+            job.idle_attempts.filter(|_| !job.is_stopped)?
         ));
     };
     let problem = match attention.cause {
@@ -397,26 +421,6 @@ fn attempt_row(attempt: &JobAttempt) -> Vec<String> {
         attempt.fence.to_string(),
         attempt.started_at.to_string(),
         optional(attempt.ended_at.as_ref()),
-        end_of(attempt),
+        optional(attempt.describe_end().as_ref()),
     ]
-}
-
-fn end_of(attempt: &JobAttempt) -> String {
-    let Some(end) = attempt.end else { return optional(attempt.reason.as_ref()) };
-    let text = match end {
-        AttemptEnd::Finished => "finished the job",
-        AttemptEnd::Paused => "paused the job",
-        AttemptEnd::Replaced => "was replaced by a later delivery",
-        AttemptEnd::Expired => "stopped renewing its lease",
-        AttemptEnd::Stalled => "made no progress",
-        AttemptEnd::MaxHold => "reached its time limit",
-        AttemptEnd::JobEnded => "the job was canceled or expired",
-        AttemptEnd::Revoked => "revoked",
-        AttemptEnd::Failed | _ => "failed",
-    };
-
-    // For the other ends, the run's reason repeats the same.
-    let is_explained = matches!(end, AttemptEnd::Failed | AttemptEnd::Revoked);
-    let reason = attempt.reason.as_ref().filter(|reason| is_explained && reason.as_str() != text);
-    reason.map_or_else(|| text.to_owned(), |reason| format!("{text}: {reason}"))
 }

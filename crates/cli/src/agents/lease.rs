@@ -43,6 +43,9 @@ pub(crate) enum LeaseCommand {
         /// Member of a pool, of which the first free one is leased too; may be repeated, in order of preference.
         #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = entry, conflicts_with = "break_glass")]
         pool: Vec<WriteSetEntry>,
+        /// Number of the --one-of members to lease together. Default: 1.
+        #[arg(long = "count", value_name = "NUMBER", requires = "pool")]
+        pool_count: Option<u32>,
         /// ID of the run that will hold the lease, or name of a job that a worker holds. Not needed with a run credential.
         #[arg(long)]
         run: Option<RunArg>,
@@ -116,12 +119,13 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let client = || target.client(Role::Orchestrator);
     match command {
-        LeaseCommand::Acquire { scopes, pool, run, terms, break_glass, key } => {
+        LeaseCommand::Acquire { scopes, pool, pool_count, run, terms, break_glass, key } => {
             let role = if break_glass.is_some() { Role::Admin } else { Role::Orchestrator };
             let key = key.get()?.unwrap_or_else(fresh_key);
             let client = target.client(role)?;
             let run = RunArg::optional_worker(run.as_ref(), &client).await?;
             let mut body = terms.to_request(run, scopes, pool, break_glass);
+            body.pool_count = pool_count;
             if body.break_glass.is_some() {
                 body.ttl_ms.get_or_insert(BREAK_GLASS_TTL_MS);
             }
@@ -151,7 +155,7 @@ pub(crate) async fn run(
             let client = client()?;
             show(how, &client.cancel(&key, RunArg::optional_worker(run.as_ref(), &client).await?).await?)
         }
-        LeaseCommand::Exec(args) => exec::run(args.into_job(target).await?, target).await,
+        LeaseCommand::Exec(args) => exec::run_with_lease(args, target).await,
     }
 }
 

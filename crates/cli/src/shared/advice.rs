@@ -100,6 +100,7 @@ impl Options {
         let names = match name.trim_end_matches("-ms") {
             "write-set" => ["scope", "lease"],
             "pool" => ["one-of"; 2],
+            "pool-count" => ["count"; 2],
             "last-event-id" => ["after"; 2],
             name => [name, name.trim_end_matches('s')],
         };

@@ -160,7 +160,8 @@ fn requested_scopes(lease: &Lease) -> String {
     if lease.pool.is_empty() {
         return if fixed.is_empty() { "-".to_owned() } else { fixed };
     }
-    format!("{fixed} one-of({})", write_set(&lease.pool)).trim_start().to_owned()
+    let share = lease.pool_count.map_or_else(|| "one".to_owned(), |count| count.to_string());
+    format!("{fixed} {share}-of({})", write_set(&lease.pool)).trim_start().to_owned()
 }
 
 fn lease_row(lease: &Lease) -> Vec<String> {
@@ -190,7 +191,7 @@ impl Rows for Lease {
             let (scope, lease, run, ended) = (&previous.scope, previous.lease, previous.run, previous.ended);
             format!("note: the previous holder of {scope}, {run}, did not release {lease}: {ended}")
         });
-        let chosen = self.chosen.iter().map(|member| format!("chosen: {member}"));
+        let chosen = self.chosen_members().iter().map(|member| format!("chosen: {member}"));
         let lines: Vec<String> =
             previous.chain(chosen).chain(self.grant.iter().map(|grant| format!("grant: {grant}"))).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))

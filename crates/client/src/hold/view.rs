@@ -157,7 +157,7 @@ struct Shared {
     id: LeaseId,
     run: RunId,
     fence: Fence,
-    chosen: Option<Scope>,
+    members: Vec<Scope>,
     margin: Duration,
     /// Remaining time after a renewal that no limit shortens.
     full_ttl: Duration,
@@ -200,7 +200,13 @@ impl LeaseView {
     /// Returns the member that the cluster has chosen, if the request or the job has a pool.
     #[must_use]
     pub fn chosen(&self) -> Option<&Scope> {
-        self.0.chosen.as_ref()
+        self.0.members.first()
+    }
+
+    /// Returns all members that the cluster has chosen, in the order of the pool.
+    #[must_use]
+    pub fn members(&self) -> &[Scope] {
+        &self.0.members
     }
 
     /// Returns the grant to present to a target, if the lease is still valid and is not frozen.
@@ -344,7 +350,7 @@ impl LeaseView {
             id: lease.id,
             run: lease.run,
             fence,
-            chosen: lease.chosen.clone(),
+            members: lease.chosen_members().to_vec(),
             margin,
             full_ttl: stall.map_or(ttl, |stall| stall.min(ttl)),
             ttl,

@@ -30,6 +30,7 @@ impl Client {
             wait: None,
             expires_in: None,
             lifetime: None,
+            max_attempts: None,
         }
     }
 }
@@ -48,6 +49,7 @@ pub struct JobBuilder {
     wait: Option<Duration>,
     expires_in: Option<Duration>,
     lifetime: Option<Duration>,
+    max_attempts: Option<u32>,
 }
 
 impl JobBuilder {
@@ -74,6 +76,14 @@ impl JobBuilder {
     /// [`Api::extend_run`](crate::Api::extend_run) extends it.
     pub const fn lifetime(mut self, lifetime: Duration) -> Self {
         self.lifetime = Some(lifetime);
+        self
+    }
+
+    /// Stops the job after this number of attempts in a row without progress, from 1 to 100. Default: unlimited.
+    ///
+    /// Taking or assigning it then fails with [`JobPaused`](crate::ErrorKind::JobPaused), until [`Client::continue_job`].
+    pub const fn max_attempts(mut self, max_attempts: u32) -> Self {
+        self.max_attempts = Some(max_attempts);
         self
     }
 
@@ -109,8 +119,10 @@ impl JobBuilder {
         let (write_set, pool) = self.write_set.entries()?;
         let mut request = CreateAssignment::new(parse("job name", &self.name)?, write_set);
         (request.pool, request.workers) = (pool, self.workers);
+        request.pool_count = self.write_set.pool_count();
         (request.wait_ms, request.lifetime_ms) = (self.wait.map(millis), self.lifetime.map(millis));
         request.expires_in_ms = self.expires_in.map(millis);
+        request.max_attempts = self.max_attempts;
         if let Some(scopes) = &self.allow {
             request.allow = Some(scopes.iter().map(|scope| parse_scope(scope)).collect::<Result<_, _>>()?);
         }

@@ -74,6 +74,7 @@ impl LeaseBuilder {
     async fn acquire(self) -> Result<RunLease, Error> {
         let Self { run, write_set, purpose, mut request } = self;
         (request.write_set, request.pool) = write_set.entries()?;
+        request.pool_count = write_set.pool_count();
         request.purpose = purpose.map(|text| parse("purpose", &text)).transpose()?;
         request.run = Some(run.id());
         let hold =

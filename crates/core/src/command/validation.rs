@@ -3,7 +3,7 @@ use super::RequestKind;
 use crate::{
     fields::{check_allow, check_count, check_entries, check_range, invalid},
     job::command::JobRequest,
-    lease::command::check_terms,
+    lease::command::{Pool, check_terms},
     limits,
     outcome::Refusal,
 };
@@ -27,16 +27,16 @@ impl RequestKind {
         }
     }
 
-    /// Returns the members of the request's pool, if it has one.
-    pub(crate) fn pool(&self) -> &[WriteSetEntry] {
+    /// Returns the request's pool, if it can have one.
+    pub(crate) fn pool(&self) -> Option<&Pool> {
         if let Self::Acquire { attributes, .. } = self {
-            &attributes.pool
+            Some(&attributes.pool)
         } else if let Self::Job(request) = self
             && let JobRequest::Create(new) | JobRequest::CreateStrict { new, .. } = &**request
         {
-            &new.pool
+            Some(&new.pool)
         } else {
-            &[]
+            None
         }
     }
 

@@ -31,12 +31,12 @@ record_layout!(binary LeaseAttributes {
 
 record_layout!(binary NewJob {
     released { id, reservation, job, write_set, workers, [allow], expires_in_ms, wait_ms, lifetime_ms }
-    tagged { 1 => pool since 16 }
+    tagged { 1 => pool since 16, 2 => max_attempts since 18 }
 });
 
 record_layout!(binary JobRecord {
     released { tenant, attempts, history, [retained_until_ms], is_finished }
-    tagged { 1 => member since 16 }
+    tagged { 1 => member since 16, 9 => further_members since 18 }
 });
 
 record_layout!(binary LeaseRecord {
@@ -126,6 +126,7 @@ record_layout!(binary History {
         14 => unapplied since 15,
         15 => pool since 16,
         16 => active_ms since 17,
+        17 => attempt_limit since 18,
     }
 });
 
@@ -297,6 +298,7 @@ tagged_tables! {
     41 => gateway.commands,
     42 => gateway.invocations,
     43 => gateway.rejected_bodies,
+    44 => lessor.reserved,
     50 => operations.permanent,
     51 => operations.earlier_keys,
     60 => freezes.tenants,

@@ -138,6 +138,7 @@ impl State {
         // The request has no key, so a retry is recognized by having no effect.
         let replayed = self.freeze_status(tenant) == *before;
         if !replayed {
+            self.recheck_pools(tenant, apply);
             self.announce_policies(tenant, apply);
         }
         Success { replayed, ..empty_reply() }

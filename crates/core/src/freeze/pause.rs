@@ -4,7 +4,6 @@
 //! Moving all of them at intervals would cost a pass over the tenant each time. So a run's limits move only when they
 //! matter: at a renewal, when one of them is due, and at the end of the freeze. They never move back, because a holder
 //! relies on its deadline.
-use super::written;
 use crate::{access::Subject, outcome::Refusal, state::State, time::Timer};
 use alloc::vec::Vec;
 use ringfence_protocol::{LeaseId, RunId, Tenant};
@@ -16,7 +15,7 @@ const MAX_BLOCKERS: usize = 16;
 
 impl State {
     /// Pauses exactly those runs of a tenant that its freezes stop or keep waiting.
-    pub(super) fn update_pauses(&mut self, tenant: &Tenant) {
+    pub(crate) fn update_pauses(&mut self, tenant: &Tenant) {
         let runs = self.lessor.tenant(tenant).into_iter().flat_map(|record| &record.runs);
         let runs: Vec<_> = runs.copied().filter(|run| self.lessor.is_active(*run)).collect();
         for &run in &runs {
@@ -52,20 +51,18 @@ impl State {
     /// Pauses the run of a request that is frozen, or that waits behind a paused run.
     pub(crate) fn pause_frozen_waiter(&mut self, lease: LeaseId) {
         let Some(waiter) = self.lessor.waiter(lease) else { return };
-        let freezes = self.freezes(&waiter.tenant);
-        if freezes.is_empty() {
+        if self.freezes(&waiter.tenant).is_empty() {
             return;
         }
+        // The waiter itself learns of a new freeze only in the handoff.
+        let pool = self.with_skipped_members(&waiter.tenant, &waiter.attributes.pool);
+        let request = waiter.as_request().with_pool(&pool);
 
         let is_paused = |lease| {
             self.lessor.owner_of(lease).is_some_and(|(_, run)| self.freezes.postponed_until_ms(run).is_some())
         };
-        if freezes.iter().any(|freeze| freeze.stops(written(waiter.entries())))
-            || self
-                .lessor
-                .all_blockers_of(waiter.as_request())
-                .take(MAX_BLOCKERS)
-                .any(|it| is_paused(it.lease))
+        if self.is_frozen_request(request)
+            || self.lessor.all_blockers_of(request).take(MAX_BLOCKERS).any(|it| is_paused(it.lease))
         {
             self.pause_run(waiter.run);
         }
@@ -101,7 +98,7 @@ impl State {
             && self.postpone_limits(run, self.log_ms + LEAD_MS)
     }
 
-    /// Returns whether a due timer is the limit of a paused run, and has been scheduled again.
+    /// Returns whether a due timer is the limit of a paused run or a stopped job, and has been scheduled again.
     pub(crate) fn postpones(&mut self, due: Timer) -> bool {
         let run = if let Timer::EndRun(run) = due {
             Some(run)
@@ -112,7 +109,7 @@ impl State {
         } else {
             None
         };
-        run.is_some_and(|run| self.credit_pause(run))
+        run.is_some_and(|run| self.credit_pause(run) || self.keep_stopped_job(run))
     }
 
     fn postpone_limits(&mut self, run: RunId, until_ms: u64) -> bool {

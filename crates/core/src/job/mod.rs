@@ -20,6 +20,7 @@ mod progress;
 pub(crate) mod read;
 mod record;
 pub(crate) mod state;
+mod stopping;
 mod takeover;
 mod workers;
 
@@ -78,8 +79,8 @@ fn reservation(id: LeaseId, write_set: Arc<[WriteSetEntry]>, terms: Terms) -> Le
 }
 
 impl NewJob {
-    /// Returns the request for the write set. A job that has a `member` of its pool waits for it as for a fixed scope.
-    fn to_reservation(&self, member: Option<&Scope>) -> Result<LeaseRequest, Refusal> {
+    /// Returns the request for the write set. A job that has `members` of its pool waits for them as for fixed scopes.
+    fn to_reservation(&self, members: &[&Scope]) -> Result<LeaseRequest, Refusal> {
         // A policy can require the last two limits. A reservation is not renewed, so it meets both.
         let limit = Some(self.expires_in_ms);
         let terms = Terms {
@@ -89,18 +90,29 @@ impl NewJob {
             ..Terms::ttl(self.expires_in_ms)
         };
         let mut request = reservation(self.reservation, self.write_set.as_slice().into(), terms);
-        let Some(member) = member.filter(|_| !self.pool.is_empty()) else {
+        if members.is_empty() || self.pool.is_empty() {
             request.attributes.pool = self.pool.clone();
             return Ok(request);
-        };
-
-        let Some(entry) = self.pool.iter().find(|entry| entry.scope == *member) else {
+        }
+        if members.len() != self.pool.count() {
+            let count = members.len();
             let detail = format!(
-                "the job has already worked on {member}, which the pool lacks; add that member, or give the job a new name"
+                "the job has already worked on {count} of its members; ask for {count}, or give the job a new name"
             );
-            return Err(invalid("pool", detail));
-        };
-        request.write_set = self.write_set.iter().chain([entry]).cloned().collect();
+            return Err(invalid("pool_count", detail));
+        }
+
+        let mut write_set = self.write_set.clone();
+        for &member in members {
+            let Some(entry) = self.pool.iter().find(|entry| entry.scope == *member) else {
+                let detail = format!(
+                    "the job has already worked on {member}, which the pool lacks; add that member, or give the job a new name"
+                );
+                return Err(invalid("pool", detail));
+            };
+            write_set.push(entry.clone());
+        }
+        request.write_set = write_set.into();
         Ok(request)
     }
 
@@ -113,6 +125,7 @@ impl NewJob {
         }
         let digest =
             Digest::of(&(sorted(&self.write_set), sorted(&self.workers), self.allow.as_deref().map(sorted)));
+        let digest = self.pool.explicit_count().map_or(digest, |count| Digest::of(&(digest, count)));
         if self.pool.is_empty() { digest } else { Digest::of(&(digest, sorted(&self.pool))) }
     }
 }
@@ -127,6 +140,10 @@ impl State {
         match request {
             JobRequest::Create(new) => self.assign(context, &new, Strictness::Lenient, apply),
             JobRequest::CreateStrict { new, redo } => {
+                // An orchestrator that resends its jobs must not continue one that has stopped.
+                if let Some(id) = self.jobs.current_id(job_digest(&context.subject, &new.job)?) {
+                    self.jobs.check_not_stopped(id)?;
+                }
                 self.assign(context, &new, if redo { Strictness::Redo } else { Strictness::Strict }, apply)
             }
             JobRequest::Take(takeover) => self.take_job(context, takeover, false, None, None, apply),
@@ -189,13 +206,17 @@ impl State {
                 return Err(Refusal::Job(new.id, JobRefusal::History(HistoryRefusal::NoMemory)));
             }
             Some((_, Err(_))) | None => {
+                if new.max_attempts.is_none() {
+                    self.operations
+                        .check_unlimited_attempts(tenant, new.write_set.iter().chain(new.pool.iter()))?;
+                }
                 if earlier.is_none() && is_strict {
                     self.jobs.check_kept_capacity(tenant, self.features())?;
                 }
                 self.check_reservation(
                     tenant,
                     new.id,
-                    &new.to_reservation(earlier.and_then(|id| self.jobs.member_of(id)))?,
+                    &new.to_reservation(&earlier.map(|id| self.jobs.members_of(id)).unwrap_or_default())?,
                 )?;
                 self.create_job_id(context, job, new, apply)?;
                 if let Some(name) = name {
@@ -272,7 +293,7 @@ impl State {
         new: &NewJob,
         apply: &mut ApplyContext,
     ) -> Result<Phase, Refusal> {
-        let request = new.to_reservation(self.jobs.member_of(id))?;
+        let request = new.to_reservation(&self.jobs.members_of(id))?;
         if self.features().starts_lifetime_at_reservation() {
             // After an admission, the request can still be rejected, and must then change nothing.
             self.check_reservation(context.subject.tenant()?, id, &request)?;
@@ -293,11 +314,12 @@ impl State {
         self.lessor.may_grant(request)?;
         self.lessor.check_lease_quota(tenant, request)?;
         self.operations.check_lease_policy(tenant, request, self.features())?;
-        let arriving = LeaseRequestRef::arriving(tenant, id, request);
+        let pool = self.with_skipped_members(tenant, &request.attributes.pool);
+        let arriving = LeaseRequestRef::arriving(tenant, id, request).with_pool(&pool);
         match self.lessor.availability(arriving) {
             Availability::Free | Availability::FreeWith(_) => Ok(()),
             Availability::Blocked if request.terms.wait_ms > 0 => self.lessor.may_wait(arriving),
-            Availability::Blocked => Err(self.lessor.conflicts_of(arriving, None, self.log_ms)),
+            Availability::Blocked => Err(self.refusal_of_blocked(arriving, None)),
         }
     }
 
@@ -386,7 +408,7 @@ impl State {
                     }
                 }
                 Release::Pause(approvals) => {
-                    self.count_attempt(run, apply);
+                    self.count_attempt(run, !approvals.is_empty(), apply);
                     self.jobs.wait_for(id, approvals);
                 }
             }
@@ -417,7 +439,7 @@ impl State {
 }
 
 impl Jobs {
-    fn member_of(&self, id: RunId) -> Option<&Scope> {
-        self.record(id)?.member.as_ref()
+    fn members_of(&self, id: RunId) -> Vec<&Scope> {
+        self.record(id).into_iter().flat_map(|it| it.member.iter().chain(&it.further_members)).collect()
     }
 }

@@ -27,6 +27,7 @@ impl State {
             retained_until_ms: None,
             is_finished: false,
             member: None,
+            further_members: Vec::new(),
         };
 
         let previous = earlier.and_then(|it| self.jobs.remove_record(it));
@@ -34,6 +35,7 @@ impl State {
         if let Some(previous) = previous {
             (record.attempts, record.history, record.member) =
                 (previous.attempts, previous.history, previous.member);
+            record.further_members = previous.further_members;
         }
         if self.features().records_attempts() {
             self.jobs.insert_record(id, record);

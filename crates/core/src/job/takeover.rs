@@ -22,7 +22,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
 use ringfence_protocol::{
-    Mode, Principal, RunId,
+    Mode, Principal, RunId, Scope, Tenant,
     api::{Actions, AttemptEnd, RunState, WriteSetEntry},
     name::{LabelKey, Reason},
     problem::EndReason,
@@ -45,7 +45,8 @@ impl State {
         let reject = |refusal| Refusal::Job(id, refusal);
         // The worker's run gets what is left of the job's lifetime.
         self.credit_pause(id);
-        let record = self.open_id_record(tenant, id).map_err(reject)?;
+        let record =
+            self.open_id_record(tenant, id).map_err(|refusal| self.explain_end(tenant, id, refusal))?;
         let (phase, job) = (record.phase, record.job);
         let own = self.lessor.run_view(id, self.log_ms).expect("an open job has a run");
         if own.created_by != *worker && self.assigned_run(&context.subject, id).is_none() {
@@ -55,6 +56,7 @@ impl State {
         if let Some(done) = self.replay(context, &owner)? {
             return Ok(done);
         }
+        self.jobs.check_not_stopped(id)?;
         let is_strict = self.jobs.history(id).is_some();
         if is_strict {
             self.jobs.check_strict_takeover(id, phase, records_writes, queue_attempt).map_err(reject)?;
@@ -69,12 +71,12 @@ impl State {
             return Err(reject(JobRefusal::NotReserved));
         };
         let held = self.lessor.lease(earlier).ok_or(reject(JobRefusal::NotReserved))?.clone();
-        let member = self.jobs.chosen_member(id, &held);
+        let members = self.jobs.chosen_members(id, &held);
         let mut request = LeaseRequest {
             id: lease,
             write_set: requested_entries(&held.write_set).into(),
             terms,
-            attributes: LeaseAttributes { purpose: None, pool: Vec::from_iter(member.clone()).into() },
+            attributes: LeaseAttributes { purpose: None, pool: members.clone().into() },
         };
         self.operations.check_lease_policy(tenant, &request, self.features())?;
         self.lessor.may_grant(&request)?;
@@ -90,6 +92,8 @@ impl State {
         } else {
             self.note_attempt_end(held.run, AttemptEnd::Replaced, apply);
             self.end_if_active(held.run, RunState::Ended, text::TAKEN_OVER, apply);
+            // That may have been the last attempt. Its end then stands, or a worker that hangs would never stop the job.
+            self.jobs.check_not_stopped(id)?;
         }
         let new_run = RunRequest {
             id: run,
@@ -102,9 +106,7 @@ impl State {
         self.insert_run((own.tenant, own.created_by), new_run, false, apply.wall);
         self.jobs.add_run(run, job);
         self.jobs.set_phase(id, Phase::Taken { run, lease, next_reservation });
-        if let Some(member) = member {
-            self.jobs.update(id, |record| record.member = Some(member.scope));
-        }
+        self.jobs.keep_members(id, &members);
         self.expect_job_writes(run);
         let key = self.record_key(context, &owner, RecordedResult::Lease(lease));
         self.grant(run, request, key, apply);
@@ -114,6 +116,20 @@ impl State {
             self.lessor.set_previous_holders(lease, extras.previous);
         }
         Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
+    }
+
+    /// Returns the rejection of a takeover of a job that is not open, which says so if the job has stopped.
+    fn explain_end(&self, tenant: &Tenant, id: RunId, refusal: JobRefusal) -> Refusal {
+        let may_have_stopped = self.features().stops_jobs()
+            && matches!(refusal, JobRefusal::Expired | JobRefusal::Paused)
+            && self.jobs.index().stuck().tenant_of(id) == Some(tenant);
+        if may_have_stopped
+            && let Err(stopped) =
+                self.check_job_loaded(tenant, id).and_then(|()| self.jobs.check_not_stopped(id))
+        {
+            return stopped;
+        }
+        Refusal::Job(id, refusal)
     }
 
     /// Reserves the write sets that workers have lost, and ends what is left of the jobs that cannot continue.
@@ -143,9 +159,8 @@ impl State {
             let reason = if is_open { text::ASSIGNED_LEASE_ENDED } else { text::JOB_ENDED };
             self.note_attempt_end(run, attempts::end_of(lease_end.filter(|_| is_open)), apply);
             self.end_if_active(run, RunState::Ended, reason, apply);
-            if let Some(next) =
-                next.filter(|next| is_open && !is_revoked && self.lessor.may_grant(next).is_ok())
-            {
+            let is_needed = is_open && !is_revoked && !self.jobs.has_stopped_unwritten(id);
+            if let Some(next) = next.filter(|next| is_needed && self.lessor.may_grant(next).is_ok()) {
                 self.jobs.set_phase(id, Phase::Reserved(next_reservation));
                 return self.grant(id, next, None, apply);
             }
@@ -156,10 +171,25 @@ impl State {
 }
 
 impl Jobs {
-    /// Returns the entry of a job's lease that is the member of its pool.
-    fn chosen_member(&self, id: RunId, lease: &LeaseRecord) -> Option<WriteSetEntry> {
-        let kept = || lease.write_set.iter().find(|entry| Some(&entry.scope) == self.member_of(id));
-        lease.attributes.pool.first().or_else(kept).cloned()
+    /// Returns the entries of a job's lease that are members of its pool.
+    fn chosen_members(&self, id: RunId, lease: &LeaseRecord) -> Vec<WriteSetEntry> {
+        if !lease.attributes.pool.is_empty() {
+            return lease.attributes.pool.to_vec();
+        }
+        let entry_of = |member: &Scope| lease.write_set.iter().find(|entry| entry.scope == *member);
+        self.members_of(id).into_iter().filter_map(entry_of).cloned().collect()
+    }
+
+    /// Records the members of a job's first attempt.
+    fn keep_members(&mut self, id: RunId, members: &[WriteSetEntry]) {
+        if let Some((first, further)) = members.split_first()
+            && self.members_of(id).is_empty()
+        {
+            self.update(id, |record| {
+                record.member = Some(first.scope.clone());
+                record.further_members = further.iter().map(|member| member.scope.clone()).collect();
+            });
+        }
     }
 
     fn check_strict_takeover(

@@ -41,22 +41,17 @@ impl State {
     }
 
     pub(crate) fn grant_if_unblocked(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+        self.update_skipped_members(lease, apply);
         let Some(waiter) = self.lessor.waiter(lease) else { return };
-        let member = match self.lessor.availability_for(waiter, self.log_ms) {
-            Availability::Blocked => return self.lessor.follow_backlog(lease),
+        let members = match self.lessor.availability_for(waiter, self.log_ms) {
+            Availability::Blocked => return self.keep_waiting(lease, apply),
             Availability::Free => None,
-            Availability::FreeWith(member) => Some(member),
+            Availability::FreeWith(members) => Some(members),
         };
 
         // The policy can have changed during the wait. A gateway checks its own writes when it starts them.
         let is_automatic = self.lessor.is_automatic(lease);
-        if self.features().rechecks_policy_at_grant()
-            && !is_automatic
-            && self
-                .operations
-                .check_lease_policy(&waiter.tenant, &waiter.to_request(lease), self.features())
-                .is_err()
-        {
+        if self.features().rechecks_policy_at_grant() && !is_automatic && self.is_forbidden(lease, waiter) {
             return self.leave_queue(lease, WaitEnd::Forbidden, apply);
         }
 
@@ -67,9 +62,9 @@ impl State {
         self.start_job_lifetime(lease, &waiter);
         let WaiterRecord { run, write_set, terms, attributes, key, .. } = waiter;
         let mut request = LeaseRequest { id: lease, write_set, terms, attributes };
-        if let Some(member) = member {
-            request.choose(member);
-            // Later waiters for the member now wait for this run.
+        if let Some(members) = members {
+            request.choose(members);
+            // Later waiters for those members now wait for this run.
             apply.rechecks.suspect(run);
         }
         self.grant(run, request, key, apply);
@@ -78,5 +73,23 @@ impl State {
         if self.features().collects_grants() && !is_automatic && !self.jobs.is_job_id(run) {
             self.lessor.await_collection(lease, self.log_ms, &mut self.deadlines);
         }
+    }
+
+    fn keep_waiting(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+        // A freeze ends, but the turn of a waiter whose pool the rules have left too small would never come.
+        if let Some(waiter) = self.lessor.waiter(lease)
+            && waiter.as_request().lacks_members()
+            && self.is_forbidden(lease, waiter)
+        {
+            return self.leave_queue(lease, WaitEnd::Forbidden, apply);
+        }
+        self.lessor.reserve_members(lease, self.log_ms, &mut apply.rechecks);
+        self.lessor.follow_backlog(lease);
+    }
+
+    fn is_forbidden(&self, lease: LeaseId, waiter: &WaiterRecord) -> bool {
+        self.operations
+            .check_lease_policy(&waiter.tenant, &waiter.to_request(lease), self.features())
+            .is_err()
     }
 }

@@ -12,6 +12,7 @@ pub(crate) mod lessor;
 mod notifications;
 mod presence;
 mod renewals;
+mod skipped_members;
 pub(crate) mod views;
 mod waits;
 
@@ -56,16 +57,17 @@ impl State {
         }
 
         self.may_acquire(&tenant, run, &request)?;
+        request.attributes.pool = self.with_skipped_members(&tenant, &request.attributes.pool);
         let arriving = LeaseRequestRef::arriving(&tenant, run, &request);
         self.lessor.check_self_overlap(arriving)?;
 
         match self.lessor.availability(arriving) {
             Availability::Free => {}
-            Availability::FreeWith(member) => request.choose(member),
+            Availability::FreeWith(members) => request.choose(members),
             Availability::Blocked if request.terms.wait_ms > 0 => {
                 return self.join_queue(context, run, request, apply);
             }
-            Availability::Blocked => return Err(self.lessor.conflicts_of(arriving, None, self.log_ms)),
+            Availability::Blocked => return Err(self.refusal_of_blocked(arriving, None)),
         }
         Ok(self.grant_now(context, &Owner::Run(run), run, request, apply))
     }

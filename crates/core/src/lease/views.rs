@@ -140,7 +140,7 @@ impl State {
                 Some(Refusal::Deadlock(cycle.unwrap_or_default()))
             }),
         };
-        Some(refusal.unwrap_or_else(|| self.lessor.conflicts_of(request, Some(*position), self.log_ms)))
+        Some(refusal.unwrap_or_else(|| self.refusal_of_blocked(request, Some(*position))))
     }
 
     /// Returns the state of a lease that the subject waits for: its own, one of a run that it created, or the

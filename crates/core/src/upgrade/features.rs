@@ -236,6 +236,8 @@ predicates! {
         fn shares_parallel_commands;
         /// A read of a shared object counts only after a rejection.
         fn doubts_shared_reads;
+        /// A job can stop after failed attempts, so a takeover loads an archived job that is stuck.
+        fn stops_jobs;
         /// A run is paused by the freeze that has rejected its request about an operation.
         fn pauses_rejected_runs;
         /// The body of a rejected PUT or PATCH passes after a new read, unless it changes what another writer has changed.
@@ -248,5 +250,7 @@ predicates! {
         fn fences_lost_copies;
         /// The rejection of a write that a draft binds says so.
         fn explains_outdated_drafts;
+        /// A pool skips its frozen and forbidden members. Otherwise it grants the former, and is rejected for the latter.
+        fn skips_members;
     }
 }

@@ -16,7 +16,7 @@ use crate::{
 use alloc::{boxed::Box, vec, vec::Vec};
 use ringfence_protocol::{
     Mode,
-    api::{AuditReceipt, HistoryEvent, PolicyRule, StatementRule, TokenRole, WriteSetEntry},
+    api::{AuditReceipt, HistoryEvent, PolicyRule, RequiredBound, StatementRule, TokenRole, WriteSetEntry},
     format::record::Record,
     gateway::{
         AttemptEffect, GatewayFreeze, GatewayReport, InspectionDepth, ReadAccess, ReadCheck, ReadKind,
@@ -74,13 +74,17 @@ impl RequestKind {
     /// older builds cannot decode it.
     #[must_use]
     pub fn level(&self) -> u32 {
+        self.level_without_pool().max(self.pool().map_or(0, crate::Pool::level))
+    }
+
+    fn level_without_pool(&self) -> u32 {
         let is_collection = |entry: &WriteSetEntry| {
             entry.mode == Mode::Optimistic
                 && entry.scope.is_subtree()
                 && entry.scope.segments() < limits::MIN_SEGMENTS
         };
         match self {
-            _ if !self.pool().is_empty() => QUEUE,
+            Self::Job(request) if request.level() == SAFEGUARDS => SAFEGUARDS,
             Self::Freeze(_) | Self::CreateToken { role: TokenRole::Worker, .. } => HANDOFF,
             Self::Unfreeze(_) => SAFEGUARDS,
             Self::ExtendRun { .. } => QUEUE,
@@ -173,6 +177,9 @@ impl OperationRequest {
 }
 
 fn rule_level(rule: &PolicyRule) -> u32 {
+    if rule.require.contains(&RequiredBound::MaxAttempts) {
+        return SAFEGUARDS;
+    }
     if rule.names_discard() {
         return HISTORY;
     }
@@ -290,8 +297,10 @@ impl JobRequest {
 
     fn level(&self) -> u32 {
         match self {
-            Self::Create(_) | Self::Take(_) | Self::Finish(_) => CAUSES,
-            Self::CreateStrict { .. } | Self::TakeStrict(..) => HISTORY,
+            Self::Create(new) => CAUSES.max(new.level()),
+            Self::Take(_) | Self::Finish(_) => CAUSES,
+            Self::CreateStrict { new, .. } => HISTORY.max(new.level()),
+            Self::TakeStrict(..) => HISTORY,
             Self::Pause(_) | Self::Resolve(..) | Self::Load { .. } => JOBS,
             Self::FinishAndWithdraw(_) | Self::PauseFor(..) | Self::Continue(_) => CONTINUATION,
             Self::FinishUnapplied { .. } => POSITIONS,

@@ -41,17 +41,19 @@ impl State {
         if let Some(job) = self.jobs.job_id_of(run) {
             causes.extend(self.jobs.attention_cause(job));
             causes.extend(self.worker_cause(job, now));
-            causes.extend(self.continuation_cause(job));
+            causes.extend(self.jobs.stop_cause(job).or_else(|| self.continuation_cause(job)));
         }
         causes
     }
 
-    /// Returns the freeze of the tenant, or of a lease that the run or its job holds. A waiter is granted as usual.
+    /// Returns the freeze of the tenant, of a lease that the run or its job holds, or of members for which it waits.
     pub(super) fn freeze_cause(&self, run: RunId) -> Option<WaitCause> {
         let records = self.jobs.working_runs(run).into_iter().filter_map(|run| self.lessor.run(run));
         let freeze = records.filter(|record| record.state == RunState::Active).find_map(|record| {
             let of_leases = || record.leases.iter().find_map(|lease| self.freeze_of_lease(*lease));
-            self.freezes.of_tenant(&record.tenant).or_else(of_leases)
+            let of_pool = |lease: &_| self.awaited_freeze(self.lessor.waiter(*lease)?.as_request());
+            let of_pools = || record.waiting.iter().find_map(of_pool);
+            self.freezes.of_tenant(&record.tenant).or_else(of_leases).or_else(of_pools)
         })?;
 
         let mut cause = WaitCause::new(WaitCauseKind::Freeze);
@@ -164,6 +166,14 @@ impl Operations {
 }
 
 impl Jobs {
+    fn stop_cause(&self, job: RunId) -> Option<WaitCause> {
+        let limit = self.history(job)?.attempt_limit.as_ref().filter(|limit| limit.is_reached())?;
+        let attempts = self.record(job)?.attempts.iter();
+        let mut cause = WaitCause::new(WaitCauseKind::Stopped);
+        cause.failures = attempts.filter(|attempt| limit.is_failure(attempt.number)).cloned().collect();
+        Some(cause)
+    }
+
     fn attention_cause(&self, job: RunId) -> Option<WaitCause> {
         let attention = self.history(job)?.attention.as_ref()?;
         // The remedy for a job that has expired half done is to continue it, which has a cause of its own.

@@ -53,6 +53,9 @@ impl State {
             self.introduce(subject.tenant()?, view.run)?
         };
         explanation.state = view.state.to_string();
+        if view.state == LeaseState::Waiting && view.lacks_members() {
+            explanation.causes.extend(self.freeze_cause(view.run));
+        }
         explanation.waits.extend(self.lease_wait(lease, now));
         Ok(explanation)
     }
@@ -110,6 +113,12 @@ impl State {
             (link.run_name, link.job) = (self.run_name(run), self.jobs.job_id_of(run));
             if link.is_root && link.conflict.state == LeaseState::Held {
                 link.causes = self.causes_of(run, now);
+            } else if self
+                .lessor
+                .waiter(link.conflict.lease)
+                .is_some_and(|it| it.as_request().lacks_members())
+            {
+                link.causes.extend(self.freeze_cause(run));
             }
         }
         Some(LeaseWait::new(self.view(lease, now)?, self.lessor.blocker_count(lease), links))

@@ -18,6 +18,9 @@ pub struct CreateAssignment {
     /// taken it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool: Vec<WriteSetEntry>,
+    /// Number of members of the pool to reserve together, from 1 to its size. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool_count: Option<u32>,
     /// Names of the worker or orchestrator tokens that may take the job, besides the caller's. A final `*`
     /// matches any rest. At most 64.
     #[serde(default, deserialize_with = "super::null_as_default")]
@@ -37,6 +40,11 @@ pub struct CreateAssignment {
     /// 1,000 to 2,592,000,000 (30 days). Default: 86,400,000 (1 day).
     #[serde(default)]
     pub lifetime_ms: Option<u64>,
+    /// Number of attempts in a row without progress after which the job stops until it is continued, from 1 to 100.
+    /// Default: unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 100))]
+    pub max_attempts: Option<u32>,
     /// Must be `true`. Only for a rolling upgrade: without it, an earlier node assigns a job that has no history.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub strict: bool,
@@ -57,11 +65,13 @@ impl CreateAssignment {
             job,
             write_set,
             pool: Vec::new(),
+            pool_count: None,
             workers: Vec::new(),
             allow: None,
             expires_in_ms: None,
             wait_ms: None,
             lifetime_ms: None,
+            max_attempts: None,
             strict: true,
             redo: false,
             take: None,

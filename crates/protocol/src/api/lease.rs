@@ -176,12 +176,15 @@ pub struct AcquireLease {
     /// The run that will hold the lease. Optional with a run credential.
     #[serde(default)]
     pub run: Option<RunId>,
-    /// 1 to 256 non-overlapping entries, granted atomically. With a `pool`, 0 to 255.
+    /// 1 to 256 non-overlapping entries, granted atomically. With a `pool`, 0 to 256 less `pool_count`.
     pub write_set: Vec<WriteSetEntry>,
     /// Up to 256 further entries, of which the first that is free is granted together with the write set. They must
-    /// not overlap each other. An entry that overlaps the write set is skipped, and at least one must remain.
+    /// not overlap each other. An entry that overlaps the write set, is frozen or is forbidden is skipped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool: Vec<WriteSetEntry>,
+    /// Number of members of the pool to grant together, from 1 to its size. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool_count: Option<u32>,
     /// Time to live without a renewal, in milliseconds (1,000 to 3,600,000). Default: 10,000.
     #[serde(default)]
     pub ttl_ms: Option<u64>,
@@ -221,6 +224,7 @@ impl AcquireLease {
             run: None,
             write_set,
             pool: Vec::new(),
+            pool_count: None,
             ttl_ms: None,
             wait_ms: None,
             max_hold_ms: None,
@@ -552,9 +556,18 @@ pub struct Lease {
     /// The pool of a lease that has not been granted. `write_set` then has only its fixed scopes, and can be empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool: Vec<WriteSetEntry>,
-    /// The member of its pool that the lease was granted. It is also in `write_set`.
+    /// The number of members that a lease with a `pool` needs. Absent if it is 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool_count: Option<u32>,
+    /// The members of the `pool` that are skipped, because they are frozen or forbidden.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Scope>,
+    /// The member of its pool that the lease was granted, or the first of several. It is also in `write_set`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen: Option<Scope>,
+    /// All members that the lease was granted, in the order of its pool. Absent unless there are several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<Scope>,
     /// Whether the wait has ended because its client had stopped polling.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub abandoned: bool,
@@ -586,10 +599,26 @@ impl Lease {
             grant: None,
             previous: Vec::new(),
             pool: Vec::new(),
+            pool_count: None,
+            skipped: Vec::new(),
             chosen: None,
+            members: Vec::new(),
             abandoned: false,
             frozen: None,
         }
+    }
+
+    /// Returns the members of its pool that the lease was granted, whether that is one or several.
+    #[must_use]
+    pub fn chosen_members(&self) -> &[Scope] {
+        if self.members.is_empty() { self.chosen.as_slice() } else { &self.members }
+    }
+
+    /// Returns whether the lease waits for the end of a freeze, because its pool has too few other members.
+    #[must_use]
+    pub fn lacks_members(&self) -> bool {
+        !self.skipped.is_empty()
+            && self.skipped.len() + self.pool_count.unwrap_or(1) as usize > self.pool.len()
     }
 }
 

@@ -118,9 +118,9 @@ pub enum Refusal {
     Job(RunId, JobRefusal),
     /// The form in which [`Violation::Denied`] reaches another node. It is never stored.
     Denied(String),
-    /// The run holds or awaits every member of the pool itself.
+    /// The run holds or awaits so many members of the pool itself that too few remain.
     PoolHeld {
-        /// The lease that has the first member.
+        /// The lease that has the first such member.
         lease: LeaseId,
         /// The scope of that lease.
         scope: Scope,

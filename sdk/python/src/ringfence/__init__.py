@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING as _TYPE_CHECKING
 
 from ._adapters import GatewayAuth, GuardAuth
 from ._client import AsyncClient, Client
-from ._common.types import Approval, OneOf, Operation, Plan, Scope
+from ._common.types import Approval, OneOf, Operation, Plan, Scope, SomeOf
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLease
 from ._job.history import History, HistoryWrite
 from ._lease.view import LeaseView
 from ._once.upgrade import removed_name as _removed_name
 from ._request.attempt import Attempt, current_attempt
+from ._request.classify import OutgoingRequest
 from ._request.responses import resources_to_read
 from ._transport.stream import AsyncStream, Batch, Stream
 from .errors import (
@@ -89,9 +90,11 @@ __all__ = [
     "OneOf",
     "Operation",
     "OutcomeUnknown",
+    "OutgoingRequest",
     "Plan",
     "Run",
     "Scope",
+    "SomeOf",
     "Stale",
     "StepError",
     "Stream",

@@ -9,10 +9,12 @@ export type Scopes = Scope | readonly Scope[];
 /** A write set that can have one pool. */
 export type PooledScopes = Scope | OneOf | readonly (Scope | OneOf)[];
 
-/** A pool: scopes of which a lease or a job needs any one. `oneOf` creates it. */
+/** A pool: scopes of which a lease or a job needs one or several. `oneOf` or `someOf` creates it. */
 export interface OneOf {
   /** The members, in order of preference. */
   readonly oneOf: readonly Scope[];
+  /** The number of members to grant. Default: 1. */
+  readonly count?: number;
 }
 
 /**
@@ -26,6 +28,15 @@ export interface OneOf {
  */
 export function oneOf(...members: Scopes[]): OneOf {
   return { oneOf: members.flat() };
+}
+
+/**
+ * Returns a pool of which a lease or a job needs `count` members, such as two of eight GPUs.
+ *
+ * The cluster grants them together or not at all, and `lease.members` names them.
+ */
+export function someOf(count: number, ...members: Scopes[]): OneOf {
+  return { ...oneOf(...members), count };
 }
 
 function isPool(entry: Scope | OneOf): entry is OneOf {
@@ -43,8 +54,12 @@ export function writeSet(scopes: Scopes): WriteSetEntry[] {
   });
 }
 
-/** Returns a request's `write_set`, and its `pool` if it has one. */
-export function writeSetFields(scopes: PooledScopes): { write_set: WriteSetEntry[]; pool?: WriteSetEntry[] } {
+/** Returns a request's `write_set`, and its `pool` and `pool_count` if it has those. */
+export function writeSetFields(scopes: PooledScopes): {
+  write_set: WriteSetEntry[];
+  pool?: WriteSetEntry[];
+  pool_count?: number;
+} {
   const entries = [scopes].flat();
   const [pool, ...others] = entries.filter(isPool);
   if (others.length > 0)
@@ -53,9 +68,10 @@ export function writeSetFields(scopes: PooledScopes): { write_set: WriteSetEntry
       `the write set has ${others.length + 1} pools; pass one, and lease the others separately`,
     );
   if (pool?.oneOf.length === 0)
-    throw new InvalidRequest("invalid_field", "the pool is empty; pass at least one scope to oneOf");
+    throw new InvalidRequest("invalid_field", "the pool is empty; pass at least one scope");
   const fixed = entries.filter((entry): entry is Scope => !isPool(entry));
-  return { write_set: writeSet(fixed), pool: pool && writeSet(pool.oneOf) };
+  const count = pool?.count === 1 ? undefined : pool?.count;
+  return { write_set: writeSet(fixed), pool: pool && writeSet(pool.oneOf), pool_count: count };
 }
 
 /** Rejects the options left after destructuring, so that JavaScript callers notice `ttl` for `ttlMs`. */

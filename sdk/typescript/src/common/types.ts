@@ -62,8 +62,14 @@ export interface LeaseInfo extends Extensible {
   write_set: WriteSetEntry[];
   /** The scopes of which a waiting lease needs one, besides its write set. */
   pool?: WriteSetEntry[];
-  /** The member of the pool that was granted. It is also the last entry of the write set. */
+  /** The number of members that it needs, if that is more than one. */
+  pool_count?: number;
+  /** The members that it skips, because they are frozen or forbidden. */
+  skipped?: string[];
+  /** The member of the pool that was granted, or the first of several. It is also in the write set. */
   chosen?: string;
+  /** All members that were granted, if there are several. */
+  members?: string[];
   fence?: number | null;
   grant?: string | null;
   reason?: string | null;
@@ -95,6 +101,10 @@ export interface AssignedJob extends Extensible {
   continued_by: string | null;
   /** Whether a worker has paused the job. Its `state` is then `expired`. */
   is_paused?: boolean;
+  /** The number of attempts in a row without progress after which the job stops. */
+  max_attempts?: number;
+  /** Whether the job has reached `max_attempts`, and waits for `continueJob`. */
+  is_stopped?: boolean;
   /** The reason that the job needs a person. */
   attention?: { cause: string; step?: string | null } | null;
   /** The approvals that the job's latest pause has named. */

@@ -3,7 +3,7 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { oneOf } from "ringfence";
+import { oneOf, someOf } from "ringfence";
 import { forward, serve } from "../support/servers.js";
 import { until } from "../support/wait.js";
 import {
@@ -272,6 +272,15 @@ describe("a pool", { concurrency: 4, timeout: 120_000 }, () => {
     await client.take(await client.assignJob(randomUUID(), oneOf(members)), async (job) => {
       assert.equal(job.chosen, members[1]);
       assert.equal(await job.step("deploy", undefined, () => deploy()), job.id);
+    });
+  });
+
+  it("gives a lease and a job several members together", async (t) => {
+    const [members, run] = [[newScope(), newScope(), newScope(), newScope(), newScope()], await newRun(t)];
+    assert.deepEqual((await run.lease(someOf(1, members))).members, members.slice(0, 1));
+    assert.deepEqual((await run.lease(someOf(2, members))).members, members.slice(1, 3));
+    await client.take(await client.assignJob(randomUUID(), someOf(2, members)), async (job) => {
+      assert.deepEqual(job.members, members.slice(3));
     });
   });
 

@@ -35,6 +35,8 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
     ("TakeAssignment", "ttl_ms", limits::TTL_MS),
     ("TakeAssignment", "max_hold_ms", limits::MAX_HOLD_MS),
     ("TakeAssignment", "stall_ms", limits::STALL_MS),
+    ("AcquireLease", "pool_count", 1..=api::MAX_POOL as u64),
+    ("CreateAssignment", "pool_count", 1..=api::MAX_POOL as u64),
 ];
 
 const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[

@@ -3,14 +3,16 @@ use super::Waiter;
 use ringfence_protocol::{
     Reason, RunId, Scope,
     api::{
-        AttentionCause, ChainLink, Conflict, JobAttention, LeaseSpan, LeaseState, LeaseWait, PastBlocker,
-        WaitCause, WaitCauseKind, WaitExplanation,
+        AttentionCause, ChainLink, Conflict, JobAttempt, JobAttention, LeaseSpan, LeaseState, LeaseWait,
+        PastBlocker, WaitCause, WaitCauseKind, WaitExplanation,
     },
 };
 use std::{fmt::Display, time::Duration};
 
 /// Maximum number of scopes that a sentence lists.
 const MAX_SCOPES: usize = 5;
+/// Maximum number of failed attempts that a cause describes.
+const MAX_FAILURES: usize = 5;
 
 /// Fills in every `text` except those of the remedies.
 pub(super) fn word_explanation(explanation: &mut WaitExplanation, waiter: Waiter) {
@@ -62,11 +64,12 @@ fn list(items: impl ExactSizeIterator<Item = impl Display>) -> String {
     listed + &part(unlisted, |count| format!(" and {count} more"))
 }
 
-fn request(fixed: &[Scope], pool: &[Scope]) -> String {
+/// `share` is the part of the pool that is needed, such as `one`.
+fn request(fixed: &[Scope], share: &str, pool: &[Scope]) -> String {
     match (fixed, pool) {
         (_, []) => list(fixed.iter()),
-        ([], _) => format!("one of {}", list(pool.iter())),
-        _ => format!("{}, and one of {}", list(fixed.iter()), list(pool.iter())),
+        ([], _) => format!("{share} of {}", list(pool.iter())),
+        _ => format!("{}, and {share} of {}", list(fixed.iter()), list(pool.iter())),
     }
 }
 
@@ -74,9 +77,15 @@ fn of_wait(wait: &LeaseWait, name: &str) -> String {
     let lease = &wait.lease;
     let [fixed, pool] = [&lease.write_set, &lease.pool]
         .map(|entries| Vec::from_iter(entries.iter().map(|it| it.scope.clone())));
-    let start = format!("{name} has waited {} for {}", duration(lease.waited_ms), request(&fixed, &pool));
-    let end = format!("It gives up in {}.", duration(lease.expires_in_ms));
+    let share = lease.pool_count.map_or_else(|| "one".to_owned(), |count| count.to_string());
+    let start =
+        format!("{name} has waited {} for {}", duration(lease.waited_ms), request(&fixed, &share, &pool));
+    let skipped = Some(&lease.skipped).filter(|members| !members.is_empty());
+    let skips =
+        part(skipped, |members| format!("It skips {} as frozen or forbidden. ", list(members.iter())));
+    let end = format!("{skips}It gives up in {}.", duration(lease.expires_in_ms));
     match wait.blocker_count {
+        _ if lease.lacks_members() => format!("{start}. {skips}Too few members remain until a freeze ends."),
         0 => format!("{start}. Nothing blocks it, and it gets the lease once its client reconnects."),
         1 => format!("{start}, behind 1 lease. {end}"),
         count => format!("{start}, behind {count} leases. {end}"),
@@ -92,7 +101,7 @@ fn of_link(link: &ChainLink, name: &str) -> String {
         return format!("{name} has held {scope} ({mode}){purpose} since {since}{waits}.");
     }
     if *state == LeaseState::Waiting {
-        let away = if link.is_root {
+        let away = if link.is_root && link.causes.is_empty() {
             " Its client has disconnected, so it loses its place within seconds."
         } else {
             ""
@@ -130,6 +139,18 @@ fn of_cause(cause: &WaitCause, name: &str) -> String {
                 part(cause.operation, |id| id.to_string())
             )
         }
+        WaitCauseKind::Stopped => {
+            format!(
+                "{name} has reached its `max_attempts`, and waits for a person. {}",
+                of_failures(&cause.failures)
+            )
+        }
+        WaitCauseKind::NoWorker if !cause.failures.is_empty() => {
+            format!(
+                "{name} keeps failing, and has waited {time} for its next worker. {}",
+                of_failures(&cause.failures)
+            )
+        }
         WaitCauseKind::NoWorker => format!("{name} has waited {time} for a worker to take it."),
         WaitCauseKind::HungWorker => {
             format!("The worker of {name} renews its lease, but has recorded no step or write for {time}.")
@@ -139,6 +160,18 @@ fn of_cause(cause: &WaitCause, name: &str) -> String {
         WaitCauseKind::Expired => format!("No worker has finished {name} in time, or its wait has failed."),
         WaitCauseKind::Attention | WaitCauseKind::Other | _ => format!("{name} needs a person."),
     }
+}
+
+fn of_failures(failures: &[JobAttempt]) -> String {
+    let describe = |attempt: &JobAttempt| {
+        let worker =
+            attempt.worker_name.as_ref().map_or_else(|| attempt.worker.to_string(), Reason::to_string);
+        let end = attempt.describe_end().unwrap_or_else(|| "failed".to_owned());
+        format!("Attempt {} on `{worker}`: {end}.", attempt.number)
+    };
+    let (earlier, latest) = failures.split_at(failures.len().saturating_sub(MAX_FAILURES));
+    let unlisted = (!earlier.is_empty()).then(|| "`ringfence job show` lists earlier ones.".to_owned());
+    Vec::from_iter(latest.iter().map(describe).chain(unlisted)).join(" ")
 }
 
 fn of_attention(attention: &JobAttention, name: &str) -> String {
@@ -157,7 +190,8 @@ pub(super) fn of_span(span: &LeaseSpan) -> String {
     let name = named(span.run_name.as_ref(), span.run);
     let end = part(span.end_reason.as_ref(), |reason| format!(" ({})", reason.replace('_', " ")));
     let wait = span.queued_at.map(|since| {
-        let (wanted, behind) = (request(&span.requested, &span.pool), behind(span));
+        // The journal does not have the number of members.
+        let (wanted, behind) = (request(&span.requested, "a part", &span.pool), behind(span));
         let wanted = if wanted.is_empty() { "a pool".to_owned() } else { wanted };
         let Some(waited_ms) = span.waited_ms else {
             return format!("{name} has waited since {since} for {wanted}{behind}.");

@@ -1,4 +1,4 @@
-"""Leases and jobs that need any one of several scopes."""
+"""Leases and jobs that need one or some of several scopes."""
 
 import pytest
 import ringfence
@@ -35,6 +35,16 @@ def test_worker_gets_the_same_member_again_and_writes_under_it(client, run):
         client.assign_job("deploy", ringfence.OneOf("staging/a", "staging/c"))
     with client.take(client.continue_job(job_id)) as job:
         assert job.chosen == "staging/b"
+
+
+def test_lease_and_job_get_several_members_together(client, run):
+    gpus = [f"gpu/{number}" for number in range(5)]
+    assert run.lease(ringfence.SomeOf(1, gpus)).acquire().members == gpus[:1]
+    assert run.lease(ringfence.SomeOf(2, gpus)).acquire().members == gpus[1:3]
+    with pytest.raises(ringfence.Conflict):
+        client.assign_job("train", ringfence.SomeOf(3, gpus))
+    with client.take(client.assign_job("train", ringfence.SomeOf(2, gpus))) as job:
+        assert job.members == gpus[3:]
 
 
 def test_member_that_is_also_a_fixed_scope_is_skipped(run):

@@ -54,6 +54,7 @@ pub(crate) struct Job {
     pub(super) retry: RetryOptions,
     pub(super) scopes: Vec<WriteSetEntry>,
     pub(super) pool: Vec<WriteSetEntry>,
+    pub(super) pool_count: Option<u32>,
     pub(super) terms: Terms,
     pub(super) agent: Option<Reason>,
     pub(super) keeps_ssh: bool,
@@ -155,7 +156,7 @@ pub(crate) struct ExecArgs {
 ///
 /// The command's environment has RINGFENCE_FENCE, RINGFENCE_LEASE, RINGFENCE_GRANT and RINGFENCE_GRANT_FILE;
 /// the file contains the latest grant. With --stall, the command must write an increasing number to
-/// RINGFENCE_PROGRESS_FILE. With --one-of, RINGFENCE_CHOSEN has the member that was leased.
+/// RINGFENCE_PROGRESS_FILE. With --one-of, RINGFENCE_CHOSEN has the leased members, separated by spaces.
 ///
 /// If policy denies a leased action, the command is not run. If it requires approval, the command waits for that, and
 /// holds no lease meanwhile. A scope with such rules must therefore name its actions, unless it is `optimistic`.
@@ -186,8 +187,14 @@ pub(crate) struct LeaseExecArgs {
     /// Member of a pool, of which the first free one is leased too; may be repeated, in order of preference.
     #[arg(long = "one-of", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = entry)]
     pool: Vec<WriteSetEntry>,
+    /// Number of the --one-of members to lease together. Default: 1.
+    #[arg(long = "count", value_name = "NUMBER", requires = "pool")]
+    pool_count: Option<u32>,
     #[command(flatten)]
     terms: Terms,
+    /// Exit code if the lease is busy, or stays so for all of --wait. Default: 3.
+    #[arg(long, value_name = "NUMBER")]
+    pub(super) conflict_exit_code: Option<u8>,
     /// ID of the run that will hold the lease, or name of a job that a worker holds. Not needed with a run credential.
     #[arg(long)]
     run: Option<RunArg>,
@@ -214,7 +221,7 @@ impl LeaseExecArgs {
     }
 
     pub(super) fn with_run(self, run: Option<RunId>) -> Job {
-        let Self { scopes, pool, terms, command, .. } = self;
+        let Self { scopes, pool, pool_count, terms, command, .. } = self;
         let (name, allow) = (
             Reason::shortened("lease exec"),
             scopes.iter().chain(&pool).map(|it| it.scope.clone()).collect(),
@@ -229,6 +236,7 @@ impl LeaseExecArgs {
             retry: RetryOptions::default(),
             scopes,
             pool,
+            pool_count,
             terms,
             agent: None,
             keeps_ssh: false,
@@ -351,6 +359,7 @@ impl ExecArgs {
             retry,
             scopes,
             pool: Vec::new(),
+            pool_count: None,
             terms,
             confinement: confinement(confine, target, gateway.clone())?,
             gateway,

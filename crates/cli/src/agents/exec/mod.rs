@@ -16,13 +16,13 @@ use super::{
 use crate::shared::{
     advice::in_own_terms,
     connection::ConnectionArgs,
-    failure::Failure,
+    failure::{Failure, RetryMode},
     input::flags,
     output,
     signals::{Signals, signal_exit_code},
 };
 use approvals::Approvals;
-use args::{Job, Sharing};
+use args::{Job, LeaseExecArgs, Sharing};
 use futures_util::FutureExt;
 use ringfence_client::{Client, Error, HeldLease, Hold, KeepAlive, LeaseView, TakenJob};
 use ringfence_exec::{
@@ -34,7 +34,7 @@ use ringfence_exec::{
     workspace::{GRANT, PROGRESS, Workspace},
 };
 use ringfence_protocol::{
-    ErrorCode, OperationId, OperationState, Role,
+    ErrorCode, OperationId, OperationState, Role, Scope,
     api::{AssignedJob, Json, Operation, WriteSetEntry},
 };
 
@@ -129,6 +129,23 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
     code
 }
 
+/// Runs `lease exec`.
+pub(crate) async fn run_with_lease(
+    args: LeaseExecArgs,
+    target: &ConnectionArgs,
+) -> Result<ExitCode, Failure> {
+    let conflict_exit_code = args.conflict_exit_code;
+    let outcome = run(args.into_job(target).await?, target).await;
+    if let Some(code) = conflict_exit_code
+        && let Err(failure @ Failure::Call(error)) = &outcome
+        && error.code() == Some(ErrorCode::WriteSetConflict)
+    {
+        let _ = failure.report(RetryMode::AsTyped);
+        return Ok(ExitCode::from(code));
+    }
+    outcome
+}
+
 /// Returns `None` if the caller has given the run.
 async fn enter_run(
     job: &Job,
@@ -163,6 +180,7 @@ fn keep_alive(job: &Job) -> KeepAlive {
 
 fn hold(job: &Job, pool: &[WriteSetEntry]) -> Result<Hold, Failure> {
     let mut body = job.terms.to_request(job.run, job.scopes.clone(), pool.to_vec(), None);
+    body.pool_count = job.pool_count;
     body.lock_delay_ms.get_or_insert(LOCK_DELAY_MS);
     // RINGFENCE_GRANT is never replaced, so it must last for the whole TTL.
     Hold::of(body, keep_alive(job))
@@ -287,8 +305,8 @@ impl Session<'_> {
                 return Ok(ControlFlow::Continue(lease));
             }
 
-            // The approver decides on this member, and the wait must block no other writer.
-            pool.retain(|member| lease.chosen() == Some(&member.scope));
+            // The approver decides on these members, and the wait must block no other writer.
+            pool.retain(|member| lease.members().contains(&member.scope));
             release_lease(lease).await;
             let console = self.target.console_url().await?;
             if let Some(code) = approvals.request(holder, missing?, &job.command, &console).await? {
@@ -434,10 +452,11 @@ fn lease_variables(
 ) -> Result<Vec<Variable>, Failure> {
     let authority = lease.check().map_err(|lost| Failure::Lost { lease: lease.id(), lost })?;
     super::lease::note_grant_size(&authority.grant);
+    let members: Vec<_> = lease.members().iter().map(Scope::as_str).collect();
     Ok(vec![
         ("RINGFENCE_FENCE", Some(authority.fence.to_string().into())),
         ("RINGFENCE_LEASE", Some(authority.lease.to_string().into())),
-        ("RINGFENCE_CHOSEN", lease.chosen().map(|member| member.as_str().into())),
+        ("RINGFENCE_CHOSEN", (!members.is_empty()).then(|| members.join(" ").into())),
         ("RINGFENCE_GRANT", Some((&*authority.grant).into())),
         ("RINGFENCE_GRANT_FILE", Some(workspace.write(GRANT, &*authority.grant)?.into())),
         (
@@ -450,7 +469,6 @@ fn lease_variables(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use args::LeaseExecArgs;
     use clap::{Args as _, FromArgMatches as _};
 
     fn parse(options: &[&str]) -> Job {

@@ -1,5 +1,5 @@
 //! The attempts and histories of assigned jobs.
-use super::reads::JobReads;
+use super::{attempt_limit::AttemptLimit, reads::JobReads};
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
     gateway::state::read_positions::PositionLog,
@@ -148,6 +148,8 @@ pub(crate) struct History {
     pub(crate) pool: crate::lease::command::Pool,
     /// The log time at which a worker last recorded a step or a write.
     pub(crate) active_ms: Option<u64>,
+    /// Set if it was last assigned with `max_attempts`, until the job is finished or canceled.
+    pub(crate) attempt_limit: Option<AttemptLimit>,
 }
 
 /// The options with which a job continues, besides those in the record of its ID.
@@ -248,8 +250,12 @@ impl History {
         self.idle_attempts >= limits::MAX_IDLE_ATTEMPTS
     }
 
-    pub(crate) const fn is_stuck(&self) -> bool {
-        self.attention.is_some() || self.is_idle()
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.attempt_limit.as_ref().is_some_and(AttemptLimit::is_reached)
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.attention.is_some() || self.is_idle() || self.is_stopped()
     }
 
     /// The replay of a write is no progress, so this counts entries and not responses.
@@ -281,6 +287,8 @@ pub(crate) struct JobRecord {
     pub(crate) is_finished: bool,
     /// The member of its pool that the job got with its first attempt. Its history has written there, so it never changes.
     pub(crate) member: Option<Scope>,
+    /// The other members, if it got several.
+    pub(crate) further_members: Vec<Scope>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -305,6 +313,11 @@ impl JobRecords {
 
     pub(crate) fn ids(&self) -> Vec<RunId> {
         self.records.iter().map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the canceled and expired strict jobs in memory, starting with the one that ended last.
+    pub(crate) fn ended_unfinished(&self) -> impl Iterator<Item = RunId> {
+        self.abandoned.iter_backwards().map(|(_, id)| *id)
     }
 
     pub(super) fn history(&self, id: RunId) -> Option<&History> {

@@ -1,12 +1,10 @@
 //! The parts of the requests about leases. The requests themselves are variants of [`crate::RequestKind`].
+pub(crate) mod pool;
 pub(crate) mod presence;
 
-use crate::{
-    fields::{check_range, choosable_members},
-    limits,
-    outcome::Refusal,
-};
+use crate::{fields::check_range, limits, outcome::Refusal};
 use alloc::{sync::Arc, vec::Vec};
+pub use pool::Pool;
 use ringfence_protocol::{
     LeaseId, Reason, RunId,
     api::{AcquireLease, Lease, WriteSetEntry},
@@ -41,7 +39,7 @@ impl Terms {
 pub struct LeaseAttributes {
     /// A description shown to conflicting clients.
     pub purpose: Option<Reason>,
-    /// The entries of which the lease needs any one. Once it is granted, only that member.
+    /// The entries from which the lease needs some. Once it is granted, only those that it has.
     pub pool: Pool,
 }
 
@@ -51,7 +49,7 @@ impl LeaseAttributes {
     pub fn of(request: &AcquireLease) -> Self {
         Self {
             purpose: request.purpose.clone(),
-            pool: choosable_members(&request.write_set, &request.pool).into(),
+            pool: Pool::of(&request.write_set, &request.pool, request.pool_count),
         }
     }
 
@@ -61,27 +59,13 @@ impl LeaseAttributes {
         lease.purpose.clone_from(purpose);
         if lease.fence.is_some() {
             lease.chosen = pool.first().map(|member| member.scope.clone());
+            if pool.len() > 1 {
+                lease.members = pool.iter().map(|member| member.scope.clone()).collect();
+            }
         } else {
-            lease.pool = pool.to_vec();
+            (lease.pool, lease.pool_count) = (pool.to_vec(), pool.explicit_count());
+            lease.skipped = pool.skipped().to_vec();
         }
-    }
-}
-
-/// The members of a pool, in order of preference. Most leases have none, so this takes the room of one pointer.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pool(Option<Arc<Vec<WriteSetEntry>>>);
-
-impl From<Vec<WriteSetEntry>> for Pool {
-    fn from(members: Vec<WriteSetEntry>) -> Self {
-        Self((!members.is_empty()).then(|| Arc::new(members)))
-    }
-}
-
-impl core::ops::Deref for Pool {
-    type Target = [WriteSetEntry];
-
-    fn deref(&self) -> &Self::Target {
-        self.0.as_deref().map_or(&[], Vec::as_slice)
     }
 }
 
@@ -112,10 +96,10 @@ impl LeaseRequest {
         (self.write_set.len() + self.attributes.pool.len()) as u64
     }
 
-    /// Makes this an ordinary request for its fixed entries and one member of its pool.
-    pub(crate) fn choose(&mut self, member: WriteSetEntry) {
-        self.write_set = self.write_set.iter().chain([&member]).cloned().collect();
-        self.attributes.pool = Vec::from([member]).into();
+    /// Makes this an ordinary request for its fixed entries and these members of its pool.
+    pub(crate) fn choose(&mut self, members: Vec<WriteSetEntry>) {
+        self.write_set = self.write_set.iter().chain(&members).cloned().collect();
+        self.attributes.pool = members.into();
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     handoff::Candidates,
     index::wait_queue::Seq,
     rechecks::Suspects,
-    work::{Budget, MAX_LOOP_STEPS, MAX_SEARCH_STEPS},
+    work::{Budget, MAX_LOOP_STEPS, MAX_SEARCH_STEPS, SCANNED_PER_STEP},
 };
 use core::mem::{swap, take};
 use ringfence_protocol::LeaseId;
@@ -27,6 +27,11 @@ impl Lessor {
 
     fn budget(&self, steps: u64) -> Budget {
         if self.rules.limits_work { self.meter.budget(steps) } else { Budget::UNLIMITED }
+    }
+
+    /// Counts the comparisons of scopes that the caller has made for a waiter.
+    pub(crate) fn count_comparisons(&self, comparisons: usize) {
+        self.meter.add(comparisons / SCANNED_PER_STEP);
     }
 
     pub(crate) fn has_spent(&self, budget: Budget) -> bool {

@@ -6,7 +6,7 @@ use super::{
     work::SCANNED_PER_STEP,
 };
 use crate::{
-    lease::command::LeaseRequest,
+    lease::command::{LeaseRequest, Pool},
     outcome::{MAX_CONFLICTS, Refusal},
 };
 use alloc::vec::Vec;
@@ -23,35 +23,43 @@ pub(crate) struct LeaseRequestRef<'a> {
     /// The fixed entries.
     pub(crate) write_set: &'a [WriteSetEntry],
     pub(crate) pool: &'a [WriteSetEntry],
+    /// The number of members that it needs, which is 0 without a pool.
+    pub(crate) count: usize,
+    /// The members that it must not choose, sorted.
+    pub(crate) skipped: &'a [Scope],
     /// The arrival sequence number; `None` for a new request, which is behind all waiters.
     pub(crate) seq: Option<Seq>,
 }
 
 impl<'a> LeaseRequestRef<'a> {
     pub(crate) fn arriving(tenant: &'a Tenant, run: RunId, request: &'a LeaseRequest) -> Self {
-        Self { pool: &request.attributes.pool, ..Self::fixed(tenant, run, &request.write_set) }
+        Self::fixed(tenant, run, &request.write_set).with_pool(&request.attributes.pool)
+    }
+
+    pub(crate) fn with_pool(self, pool: &'a Pool) -> Self {
+        Self { pool, count: pool.count(), skipped: pool.skipped(), ..self }
+    }
+
+    /// Returns whether too many members are skipped. No release can then unblock the request.
+    pub(crate) const fn lacks_members(self) -> bool {
+        self.pool.len() < self.count + self.skipped.len()
     }
 
     /// Describes a new request without a pool.
     pub(crate) const fn fixed(tenant: &'a Tenant, run: RunId, write_set: &'a [WriteSetEntry]) -> Self {
-        Self { tenant, run, write_set, pool: &[], seq: None }
+        Self { tenant, run, write_set, pool: &[], count: 0, skipped: &[], seq: None }
     }
 
     /// Describes the same request as if it asked only for one member of its pool.
     pub(super) const fn for_member(self, member: &'a WriteSetEntry) -> Self {
-        Self { write_set: core::slice::from_ref(member), pool: &[], ..self }
+        Self { write_set: core::slice::from_ref(member), pool: &[], count: 0, skipped: &[], ..self }
     }
 }
 
 impl WaiterRecord {
     pub(crate) fn as_request(&self) -> LeaseRequestRef<'_> {
-        LeaseRequestRef {
-            tenant: &self.tenant,
-            run: self.run,
-            write_set: &self.write_set,
-            pool: &self.attributes.pool,
-            seq: Some(self.seq),
-        }
+        let fixed = LeaseRequestRef::fixed(&self.tenant, self.run, &self.write_set);
+        LeaseRequestRef { seq: Some(self.seq), ..fixed.with_pool(&self.attributes.pool) }
     }
 }
 
@@ -87,7 +95,11 @@ impl Lessor {
         let delays = tenant.into_iter().flat_map(move |tenant| self.delays(tenant, request));
         let ahead = tenant.into_iter().flat_map(move |tenant| self.ahead_in(tenant, request));
         let ahead = ahead.filter(move |blocker| !self.may_bypass(request, blocker));
-        holds.chain(delays).chain(ahead).chain(self.postponed_ahead(request))
+        holds
+            .chain(delays)
+            .chain(ahead)
+            .chain(self.reserved_ahead(request))
+            .chain(self.postponed_ahead(request))
     }
 
     /// Returns whether an earlier waiter conflicts with a request's fixed entries.
@@ -108,12 +120,13 @@ impl Lessor {
     }
 
     /// Rejects a request that overlaps a held or waiting lease of the same run, in any mode. An automatic lease ends by
-    /// itself, so a request can wait for it. Of a pool, one member without such an overlap is enough.
+    /// itself, so a request can wait for it. A pool only needs enough members without such an overlap.
     pub(crate) fn check_self_overlap(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
-        if let Some(first) = request.pool.first()
-            && self.usable_members(request).next().is_none()
-        {
-            let refusal = self.check_self_overlap(request.for_member(first));
+        if self.has_too_few_usable_members(request) {
+            let refusal = request
+                .pool
+                .iter()
+                .try_for_each(|member| self.check_self_overlap(request.for_member(member)));
             if self.rules.explains_waits
                 && let Err(Refusal::AlreadyHeld { lease, scope } | Refusal::AlreadyWaiting { lease, scope }) =
                     refusal
@@ -137,6 +150,10 @@ impl Lessor {
                 if let Some(lease) = self.own_waiter_in(queue, request.run, run.waiting.len()) {
                     return Err(Refusal::AlreadyWaiting { lease, scope: scope.clone() });
                 }
+            }
+            let mut reserved = self.reserved_before(request.tenant, &entry.scope, request.seq);
+            if let Some(own) = reserved.find(|it| it.run == request.run) {
+                return Err(Refusal::AlreadyWaiting { lease: own.lease, scope: own.member.scope.clone() });
             }
         }
         Ok(())

@@ -30,13 +30,18 @@ pub(crate) struct Candidates {
 impl Lessor {
     /// Returns whether a waiter can be granted now.
     pub(crate) fn availability_for(&self, waiter: &WaiterRecord, now_ms: u64) -> Availability {
-        // A disconnected waiter still blocks later ones. A run can be about to expire in this command.
-        let is_active = |run: &&RunRecord| run.state == RunState::Active && run.deadline_ms > now_ms;
         self.meter.add(4);
-        if waiter.is_absent || self.runs.get(&waiter.run).filter(is_active).is_none() {
+        if !self.is_ready(waiter, now_ms) {
             return Availability::Blocked;
         }
         self.availability(waiter.as_request())
+    }
+
+    /// Returns whether a waiter could use a lease now.
+    pub(super) fn is_ready(&self, waiter: &WaiterRecord, now_ms: u64) -> bool {
+        // A disconnected waiter still blocks later ones. A run can be about to expire in this command.
+        let is_active = |run: &RunRecord| run.state == RunState::Active && run.deadline_ms > now_ms;
+        !waiter.is_absent && self.runs.get(&waiter.run).is_some_and(is_active)
     }
 
     /// Removes and returns the candidate that arrived first. The caller grants it if it is unblocked, and asks again,
@@ -77,11 +82,21 @@ impl Lessor {
     }
 
     fn collect_candidates(&self, candidates: &mut Candidates, rechecks: &mut Rechecks) {
-        for (seq, lease) in rechecks.reconnected.drain(..) {
+        for (seq, lease) in rechecks.waiters.drain(..) {
             candidates.waiters.insert(seq, lease);
         }
 
         let budget = self.loop_budget();
+        for tenant in rechecks.pools.drain(..) {
+            let queues = self.awaited_members(&tenant).into_iter().flat_map(|it| it.nodes().values());
+            for (seq, lease) in queues.flatten().take_while(|_| !self.has_spent(budget)) {
+                self.meter.add(1);
+                candidates.waiters.insert(*seq, *lease);
+            }
+            if self.has_spent(budget) {
+                candidates.tenants.insert(tenant);
+            }
+        }
         while let Some((tenant, write_set)) = rechecks.freed.pop() {
             let Some(record) = self.tenants.get(&tenant).filter(|record| record.uses.waiting > 0) else {
                 continue;
@@ -104,11 +119,13 @@ impl Lessor {
         }
     }
 
-    /// Returns the first waiter from `from` on that can use a member, unless the member is taken.
+    /// Returns the first waiter from `from` on that can use a member, unless the member is taken or reserved.
     fn next_waiter_for(&self, tenant: &Tenant, member: &Scope, from: Seq) -> Option<(Seq, LeaseId)> {
         self.meter.add(4);
         let mut holders = self.meter.overlapping(self.index(tenant)?.held(), member);
-        if holders.any(|(_, holders)| holders.mode() == Some(Mode::Exclusive)) {
+        if holders.any(|(_, holders)| holders.mode() == Some(Mode::Exclusive))
+            || self.is_reserved_before(tenant, member, from)
+        {
             return None;
         }
         let queue = self.pool_waiters.of(tenant, member)?;

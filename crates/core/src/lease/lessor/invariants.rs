@@ -19,6 +19,7 @@ impl Lessor {
         self.check_index()?;
         self.check_owners()?;
         self.check_queue(deadlines)?;
+        self.check_reserved_members()?;
         self.check_delays(deadlines)?;
         self.check_deadlines(now_ms, deadlines)?;
         self.check_counts()
@@ -121,7 +122,7 @@ impl Lessor {
         Ok(())
     }
 
-    /// Checks that every waiter is indexed, and is blocked unless it is disconnected or in the backlog.
+    /// Checks that every waiter is indexed, and is blocked unless it is disconnected, is in the backlog or lacks members.
     fn check_queue(&self, deadlines: &Deadlines) -> Result<(), String> {
         for (lease, waiter) in &self.waiters {
             let tenant = self.tenants.get(&waiter.tenant);
@@ -143,6 +144,7 @@ impl Lessor {
             }
             if !waiter.is_absent
                 && !self.is_postponed(waiter.seq)
+                && !waiter.as_request().lacks_members()
                 && self.all_blockers_of(waiter.as_request()).next().is_none()
             {
                 return Err(format!("{lease} is waiting but has no blocker"));

@@ -11,6 +11,7 @@
 //! | --- | --- |
 //! | `renewals.rs` | Moving a lease's deadline |
 //! | `blockers.rs`, `pools.rs` | Whether a request can be granted now |
+//! | `reserved_members.rs` | Collecting several members of a pool |
 //! | `queue.rs`, `handoff.rs` | Waiting in order of arrival, and who is next |
 //! | `chains.rs`, `roots.rs` | Who keeps a waiter waiting, for people |
 //! | `deadlock/`, `overtaking.rs` | Waits that would never end |
@@ -41,6 +42,7 @@ pub(crate) mod rechecks;
 pub(crate) mod records;
 mod recovery;
 mod renewals;
+mod reserved_members;
 pub(crate) mod roots;
 mod runs;
 mod tables;
@@ -67,6 +69,7 @@ use rechecks::{Backlog, Rechecks};
 use records::{
     DelayRecord, LeaseExtras, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord, ceiling_ms,
 };
+use reserved_members::ReservedMembers;
 use ringfence_protocol::{
     Fence, LeaseId, OperationId, Reason, RunId, Tenant,
     api::{Previous, WriteSetEntry},
@@ -101,6 +104,8 @@ pub(crate) struct Lessor {
     next_seq: Seq,
     /// The waiters that have a pool, by its members.
     pool_waiters: PoolWaiters,
+    /// The free members that waiters for several keep from later requests.
+    reserved: ReservedMembers,
     /// The nodes on which the waiters' clients are waiting.
     presence: PresenceTable,
     /// The held leases that were granted from the queue, and must soon be renewed.
@@ -196,6 +201,7 @@ impl Lessor {
         self.live_entries += write_set.len() as u64;
         self.meter.add_lease(write_set.len());
         self.note_new_scopes(run, &write_set, context.rechecks);
+        self.displace_reservations(&tenant, &write_set, None, context.rechecks);
 
         context.events.push(Event::Granted {
             tenant: tenant.clone(),

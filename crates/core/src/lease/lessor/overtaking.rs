@@ -37,6 +37,7 @@ impl Lessor {
         let Some(stuck) = self.waiters_behind(new.run, lease) else { return false };
         for id in stuck {
             let Some(mut waiter) = self.remove_waiter(id, context.deadlines) else { continue };
+            self.free_reserved_members(id, &waiter, context.rechecks);
             waiter.seq = self.take_seq();
             let (run, has_pool) = (waiter.run, !waiter.attributes.pool.is_empty());
             self.free_delayed_members(&waiter, context.rechecks);
@@ -77,13 +78,15 @@ impl Lessor {
                 stuck.insert(id);
                 in_order.push(id);
                 self.meter.add_lease(2 * waiter.entry_count());
-                self.list_followers(
-                    &record.tenant,
-                    &waiter.write_set,
-                    seq.checked_add(1)?,
-                    &mut followers,
-                    budget,
-                )?;
+                for entries in [&*waiter.write_set, self.reserved_by(id)] {
+                    self.list_followers(
+                        &record.tenant,
+                        entries,
+                        seq.checked_add(1)?,
+                        &mut followers,
+                        budget,
+                    )?;
+                }
             }
             if self.has_spent(budget) {
                 return None;

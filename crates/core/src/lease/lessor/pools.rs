@@ -1,8 +1,9 @@
-//! Pools: lists of scopes of which a request needs any one.
+//! Pools: lists of scopes of which a request needs any one, or any few.
 //!
 //! A waiter keeps later requests away from its fixed scopes, but not from the members. It may never need a given
 //! member, so reserving all of them would leave most idle. The order of arrival holds because the waiters
-//! [choose in that order](super::handoff) whenever a member becomes free.
+//! [choose in that order](super::handoff) whenever a member becomes free. Only a waiter for several members
+//! [reserves some](super::reserved_members).
 use super::{
     Lessor,
     blockers::{Blocker, LeaseRequestRef},
@@ -10,10 +11,10 @@ use super::{
     rechecks::Rechecks,
     records::WaiterRecord,
 };
-use crate::collections::scope_map::ScopeMap;
-use alloc::collections::BTreeSet;
+use crate::{collections::scope_map::ScopeMap, lease::command::Pool};
+use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
-    Scope, Tenant,
+    LeaseId, Scope, Tenant,
     api::WriteSetEntry,
     planted::{self, Bug},
 };
@@ -23,12 +24,19 @@ pub(crate) enum Availability {
     Blocked,
     /// The request has no pool, and no blocker.
     Free,
-    /// The fixed entries are free, and so is this member.
-    FreeWith(WriteSetEntry),
+    /// The fixed entries are free, and so are these members.
+    FreeWith(Vec<WriteSetEntry>),
+}
+
+impl LeaseRequestRef<'_> {
+    /// A request that lacks members skips the rest too, so that it reserves none in vain.
+    fn skips(self, member: &WriteSetEntry) -> bool {
+        self.lacks_members() || self.skipped.binary_search(&member.scope).is_ok()
+    }
 }
 
 impl Lessor {
-    /// Returns whether a request can be granted now, and with which member of its pool.
+    /// Returns whether a request can be granted now, and with which members of its pool.
     pub(crate) fn availability(&self, request: LeaseRequestRef<'_>) -> Availability {
         if self.blockers_of(request).next().is_some() {
             return Availability::Blocked;
@@ -36,10 +44,11 @@ impl Lessor {
         if request.pool.is_empty() {
             return Availability::Free;
         }
-        self.free_member(request).cloned().map_or(Availability::Blocked, Availability::FreeWith)
+        let members: Vec<_> = self.free_members(request).cloned().collect();
+        if members.len() == request.count { Availability::FreeWith(members) } else { Availability::Blocked }
     }
 
-    /// Returns the members that the run neither holds nor awaits as a fixed scope, so that it can take a second one.
+    /// Returns the members that are not skipped, and that the run neither holds nor awaits, so that it can take more.
     pub(super) fn usable_members<'a>(
         &'a self,
         request: LeaseRequestRef<'a>,
@@ -48,23 +57,45 @@ impl Lessor {
     }
 
     pub(super) fn is_usable(&self, request: LeaseRequestRef<'_>, member: &WriteSetEntry) -> bool {
-        self.check_self_overlap(request.for_member(member)).is_ok()
+        !request.skips(member) && self.check_self_overlap(request.for_member(member)).is_ok()
     }
 
-    fn free_member<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<&'a WriteSetEntry> {
-        request.pool.iter().find(|member| {
-            let is_free = planted::has(Bug::PoolMemberTwice)
-                || self.blockers_of(request.for_member(member)).next().is_none();
-            is_free && self.is_usable(request, member)
-        })
+    /// Returns whether a request could get enough members only by waiting for its own run.
+    pub(super) fn has_too_few_usable_members(&self, request: LeaseRequestRef<'_>) -> bool {
+        !request.lacks_members() && self.usable_members(request).take(request.count).count() < request.count
     }
 
-    /// Returns the blockers of the fixed entries and then, unless a member is free, those of each member.
+    pub(super) fn is_free(&self, request: LeaseRequestRef<'_>, member: &WriteSetEntry) -> bool {
+        !request.skips(member)
+            && (planted::has(Bug::PoolMemberTwice)
+                || self.blockers_of(request.for_member(member)).next().is_none())
+            && self.is_usable(request, member)
+    }
+
+    /// Returns the first free members, up to the number that the request needs.
+    fn free_members<'a>(
+        &'a self,
+        request: LeaseRequestRef<'a>,
+    ) -> impl Iterator<Item = &'a WriteSetEntry> + 'a {
+        request.pool.iter().filter(move |member| self.is_free(request, member)).take(request.count)
+    }
+
+    /// Gives a waiter the same pool with other skipped members.
+    pub(crate) fn replace_pool(&mut self, lease: LeaseId, pool: Pool, rechecks: &mut Rechecks) {
+        let Some(waiter) = self.waiters.get_mut(&lease) else { return };
+        self.meter.add(pool.len());
+        waiter.attributes.pool = pool;
+        // The holders of the remaining members may be waiting for this run.
+        rechecks.suspect(waiter.run);
+    }
+
+    /// Returns the blockers of the fixed entries and then, unless enough members are free, those of each member.
     pub(crate) fn all_blockers_of<'a>(
         &'a self,
         request: LeaseRequestRef<'a>,
     ) -> impl Iterator<Item = Blocker<'a>> + 'a {
-        let members = self.free_member(request).is_none().then(|| self.usable_members(request));
+        let members =
+            (self.free_members(request).count() < request.count).then(|| self.usable_members(request));
         let of_members =
             members.into_iter().flatten().flat_map(move |it| self.blockers_of(request.for_member(it)));
         self.blockers_of(request).chain(of_members)

@@ -50,7 +50,7 @@ impl Lessor {
         {
             waiter.is_absent = false;
             if self.rules.limits_work {
-                rechecks.reconnected.push((waiter.seq, lease));
+                rechecks.waiters.push((waiter.seq, lease));
             } else {
                 rechecks.free(waiter.tenant.clone(), waiter.entries().cloned().collect());
             }

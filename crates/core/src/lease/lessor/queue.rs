@@ -64,6 +64,11 @@ impl Lessor {
             is_absent: false,
         };
 
+        // The handoff lets it reserve the members that are already free.
+        if waiter.attributes.pool.count() > 1 {
+            context.rechecks.waiters.push((waiter.seq, id));
+        }
+
         let (tenant, write_set) = (waiter.tenant.clone(), waiter.write_set.clone());
         self.insert_waiter(id, waiter, context.deadlines);
         let details = if self.rules.records_blockers { self.describe_wait(id, now.log_ms) } else { None };
@@ -114,6 +119,7 @@ impl Lessor {
     pub(crate) fn dequeue(&mut self, lease: LeaseId, context: &mut LeaseContext<'_>) -> Option<WaiterRecord> {
         let waiter = self.remove_waiter(lease, context.deadlines)?;
         self.presence.remove_waiter(lease);
+        self.free_reserved_members(lease, &waiter, context.rechecks);
         self.free_delayed_members(&waiter, context.rechecks);
         Some(waiter)
     }

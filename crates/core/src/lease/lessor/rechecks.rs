@@ -11,8 +11,10 @@ use smallvec::SmallVec;
 pub(crate) struct Rechecks {
     /// Scopes whose waiters may be unblocked.
     pub(super) freed: SmallVec<FreedScopes, 1>,
-    /// Waiters whose clients have returned.
-    pub(super) reconnected: Vec<(Seq, LeaseId)>,
+    /// Waiters whose clients have returned, or whose reserved members may change.
+    pub(super) waiters: Vec<(Seq, LeaseId)>,
+    /// Tenants whose pools may have gained or lost members.
+    pub(super) pools: Vec<Tenant>,
     /// Waiting runs that may have become part of a wait-for cycle without a new request.
     pub(super) suspects: Vec<RunId>,
 }
@@ -25,6 +27,11 @@ impl Rechecks {
     /// Discards the freed scopes, if their waiters are about to end anyway.
     pub(crate) fn discard_freed(&mut self) {
         self.freed.clear();
+    }
+
+    /// Schedules a recheck of all of a tenant's waiters that have a pool.
+    pub(crate) fn recheck_pools(&mut self, tenant: Tenant) {
+        self.pools.push(tenant);
     }
 
     /// Schedules a search for a cycle through a run.

@@ -4,6 +4,7 @@ use super::{
     index::{ended_leases::EndedLeases, pool_waiters::PoolWaiters, presence::PresenceTable, wait_queue::Seq},
     rechecks::Backlog,
     records::{DelayRecord, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord},
+    reserved_members::ReservedMembers,
 };
 use crate::{
     collections::{OrdMap, OrdSet},
@@ -23,6 +24,7 @@ stored_tables! {
         waiters: OrdMap<LeaseId, WaiterRecord>,
         next_seq: Seq,
         pool_waiters: PoolWaiters,
+        reserved: ReservedMembers,
         presence: PresenceTable,
         uncollected: OrdSet<LeaseId>,
         backlog: Backlog,

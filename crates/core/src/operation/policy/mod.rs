@@ -10,6 +10,7 @@ mod effects;
 pub(crate) mod grant_rules;
 pub(crate) mod input;
 mod matching;
+mod pools;
 mod reachability;
 pub(crate) mod requirements;
 pub(crate) mod retention_classes;
@@ -190,6 +191,14 @@ impl State {
         let reply = OperationReply::Policies(version, policies.clone());
         self.operations.put_policies(tenant.clone(), PolicyRecord { version, policies, put_by });
         self.supersede_unbacked_approvals(&tenant, apply);
+        self.recheck_pools(&tenant, apply);
+        // A rule can decide whether a pool has to wait for a frozen member.
+        if self.features().skips_members()
+            && !self.freezes(&tenant).is_empty()
+            && self.lessor.awaited_members(&tenant).is_some()
+        {
+            self.update_pauses(&tenant);
+        }
         if self.features().announces_policies() {
             self.announce_policies(&tenant, apply);
         }
@@ -409,6 +418,7 @@ fn check_entry(
             let (field, is_there) = match bound {
                 RequiredBound::StallMs => ("stall_ms", terms.stall_ms.is_some()),
                 RequiredBound::MaxHoldMs => ("max_hold_ms", terms.max_hold_ms.is_some()),
+                RequiredBound::MaxAttempts => continue,
             };
             if !is_there {
                 return Err(named(invalid(field, format!("leases on {scope} must set `{field}`"))));
@@ -476,9 +486,30 @@ impl Operations {
         features: Features,
     ) -> Result<(), Refusal> {
         let Some(policies) = self.policies_of(tenant) else { return Ok(()) };
-        request.entries().try_for_each(|entry| {
-            check_entry(policies, entry, &request.terms, features.checks_policies_fully())
-        })
+        let check = |entry| check_entry(policies, entry, &request.terms, features.checks_policies_fully());
+        request.write_set.iter().try_for_each(check)?;
+
+        // Forbidden members are skipped, unless too few others remain.
+        let pool = &request.attributes.pool;
+        let skipped =
+            if features.skips_members() { self.forbidden_members(tenant, pool).0 } else { Vec::new() };
+        let has_enough = skipped.len() + pool.count() <= pool.len();
+        pool.iter().filter(|member| !(has_enough && skipped.contains(&member.scope))).try_for_each(check)
+    }
+
+    /// Checks that a job without `max_attempts` may reserve these entries.
+    pub(crate) fn check_unlimited_attempts<'a>(
+        &self,
+        tenant: &Tenant,
+        entries: impl Iterator<Item = &'a WriteSetEntry>,
+    ) -> Result<(), Refusal> {
+        let Some(policies) = self.policies_of(tenant) else { return Ok(()) };
+        let mut rules = entries.flat_map(|entry| applicable_rules(policies, entry)).map(|(rule, _)| rule);
+        let Some(rule) = rules.find(|rule| rule.require.contains(&RequiredBound::MaxAttempts)) else {
+            return Ok(());
+        };
+        let detail = format!("jobs on {} must set `max_attempts`; assign the job with it", rule.scope);
+        Err(name_rule(policies, rule, true)(invalid("max_attempts", detail)))
     }
 
     /// Returns the actions that require approval for each write set entry, or an empty list if no entry has any.

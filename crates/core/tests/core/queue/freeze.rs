@@ -7,7 +7,7 @@ use ringfence_protocol::{
     gateway::GatewayFreeze,
 };
 
-fn freeze_request(frozen: bool, scopes: &[&str]) -> RequestKind {
+pub(super) fn freeze_request(frozen: bool, scopes: &[&str]) -> RequestKind {
     freeze_for("incident", frozen, scopes)
 }
 
@@ -36,7 +36,7 @@ impl Stage {
         self.ask_as_admin(RequestKind::unfreeze_at(self.world.state.level(), request, false))
     }
 
-    fn set_freeze(&mut self, frozen: bool, scopes: &[&str]) -> Success {
+    pub(super) fn set_freeze(&mut self, frozen: bool, scopes: &[&str]) -> Success {
         let reply = self.world.ask(self.admin, None, freeze_request(frozen, scopes)).reply.unwrap();
         self.world.state.check_invariants().unwrap();
         reply

@@ -14,6 +14,7 @@ mod leaders;
 mod lifetimes;
 mod lock_delay;
 mod long_waits;
+mod members;
 mod order;
 mod pool_histories;
 mod pools;

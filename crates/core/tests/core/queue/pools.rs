@@ -2,7 +2,6 @@
 use super::{support::*, *};
 use ringfence_core::{Continuation, JobRequest, State, level};
 use ringfence_protocol::ErrorCode;
-use serde_json::json;
 
 /// Returns a stage on which the first three runs hold the members.
 fn full_pool(runs: usize) -> (Stage, Vec<LeaseId>) {
@@ -73,7 +72,10 @@ fn a_run_can_take_further_members_until_it_has_them_all() {
     }
     let problem = ringfence_messages::problem(take().unwrap_err());
     assert_eq!(problem.error, ErrorCode::AlreadyHeld);
-    assert!(problem.detail.contains("every member") && problem.detail.contains("its own run"), "{problem:?}");
+    assert!(
+        problem.detail.contains("too few members") && problem.detail.contains("its own run"),
+        "{problem:?}"
+    );
 }
 
 #[test]
@@ -129,7 +131,8 @@ fn a_pool_is_deadlocked_only_if_no_member_can_become_free() {
 
 #[test]
 fn a_member_that_overlaps_a_fixed_scope_is_never_chosen() {
-    let choosable = |fixed, pool| ringfence_core::choosable_members(&exclusive(fixed), &exclusive(pool));
+    let choosable =
+        |fixed, pool| ringfence_core::Pool::of(&exclusive(fixed), &exclusive(pool), None).to_vec();
     assert_eq!(choosable(&["rig/a"], &["rig/a", "rig/b"]), exclusive(&["rig/b"]));
     assert_eq!(choosable(&["rig/a/fan"], &["rig/a/**", "rig/b/**"]), exclusive(&["rig/b/**"]));
     // Without any other member, the request must fail, and not become one without a pool.
@@ -176,7 +179,7 @@ fn a_grant_of_a_member_that_closes_a_cycle_rejects_a_waiter() {
 }
 
 #[test]
-fn every_member_must_be_valid_allowed_and_permitted() {
+fn every_member_must_be_valid_and_allowed() {
     let mut stage = current_stage(1);
     let mut field =
         |fixed: &[&str], pool: &[&str]| invalid_field(stage.any_of(0, fixed, pool, 0).unwrap_err());
@@ -191,10 +194,6 @@ fn every_member_must_be_valid_allowed_and_permitted() {
     stage.world.ask(stage.planner, None, create).reply.unwrap();
     stage.runs.push(confined);
     assert_eq!(stage.any_of(1, &[], STAGING, 0).unwrap_err().code(), ErrorCode::OutsideAllowance);
-
-    stage.put_rule(0, &json!({"scope": "staging/c", "lease": "forbidden"}));
-    assert_eq!(stage.any_of(0, &[], STAGING, 0).unwrap_err().code(), ErrorCode::LeaseForbidden);
-    stage.any_of(0, &[], &STAGING[..2], 0).unwrap();
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Helpers for the tests of long waits, pools and extensions.
 use super::*;
 use ringfence_core::{
-    JobRequest, LeaseAttributes, NewJob, Presence, PresenceReport, ReporterId, Takeover, level,
+    JobRequest, LeaseAttributes, NewJob, Pool, Presence, PresenceReport, ReporterId, Takeover, level,
 };
 
 pub(super) const DAY: u64 = 24 * HOUR;
@@ -67,12 +67,16 @@ impl Stage {
         pool: &[WriteSetEntry],
         wait_ms: u64,
     ) -> RequestKind {
+        self.request_with(fixed, pool.to_vec().into(), wait_ms)
+    }
+
+    pub(super) fn request_with(&mut self, fixed: &[WriteSetEntry], pool: Pool, wait_ms: u64) -> RequestKind {
         RequestKind::Acquire {
             id: LeaseId::from_bits(self.world.id()),
             run: None,
             write_set: fixed.to_vec(),
             terms: terms(HOUR, wait_ms),
-            attributes: LeaseAttributes { pool: pool.to_vec().into(), ..LeaseAttributes::default() },
+            attributes: LeaseAttributes { pool, ..LeaseAttributes::default() },
             break_glass: None,
         }
     }
@@ -103,6 +107,7 @@ impl Stage {
             expires_in_ms: 600_000,
             wait_ms,
             lifetime_ms: DAY,
+            max_attempts: None,
         }
     }
 

@@ -26,7 +26,15 @@ record_layout!(with_json Lease {
         id, run, state, reason, fence, end_fence, write_set, ttl_ms, waited_ms, expires_in_ms, expires_at,
         granted_at, queue_position, [purpose], grant, previous
     }
-    tagged { 1 => pool since 16, 2 => chosen since 16, 3 => abandoned since 17, 4 => frozen since 17 }
+    tagged {
+        1 => pool since 16,
+        2 => chosen since 16,
+        3 => abandoned since 17,
+        4 => frozen since 17,
+        5 => pool_count since 18,
+        6 => skipped since 18,
+        7 => members since 18,
+    }
 });
 
 record_layout!(with_json Freeze {

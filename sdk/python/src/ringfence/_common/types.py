@@ -39,13 +39,33 @@ class OneOf:
         members: The scopes, in order of preference. A string is an exclusive scope.
     """
 
+    _count = 1
+
     def __init__(self, *members: WriteSet) -> None:
         self._members = [entry for each in members for entry in entries(each)]
         if not self._members:
-            raise InvalidRequest("the pool is empty; pass at least one scope to OneOf")
+            raise InvalidRequest(f"the pool is empty; pass at least one scope to {type(self).__name__}")
 
     def __repr__(self) -> str:
         return f"OneOf({', '.join(repr(member['scope']) for member in self._members)})"
+
+
+class SomeOf(OneOf):
+    """A pool of which a lease or a job needs several members, such as two of eight GPUs.
+
+    The cluster grants them together or not at all, and `lease.members` names them.
+
+    Args:
+        count: The number of members to grant.
+        members: As for `OneOf`.
+    """
+
+    def __init__(self, count: int, *members: WriteSet) -> None:
+        super().__init__(*members)
+        self._count = count
+
+    def __repr__(self) -> str:
+        return f"SomeOf({self._count}, {', '.join(repr(member['scope']) for member in self._members)})"
 
 
 PooledWriteSet = str | Scope | OneOf | Sequence[str | Scope | OneOf]
@@ -187,12 +207,15 @@ def entries(write_set: WriteSet) -> list[Json]:
 
 
 def write_set_fields(*write_sets: PooledWriteSet) -> Json:
-    """Return a request's `write_set`, and its `pool` if it has one."""
+    """Return a request's `write_set`, and its `pool` and `pool_count` if it has those."""
     items = [item for write_set in write_sets for item in _items(write_set)]
-    pools = [item._members for item in items if isinstance(item, OneOf)]
+    pools = [item for item in items if isinstance(item, OneOf)]
     if len(pools) > 1:
         raise InvalidRequest(
             f"the write set has {len(pools)} pools; pass one, and lease the others separately"
         )
     fixed = [_entry(item) for item in items if not isinstance(item, OneOf)]
-    return present(write_set=fixed, pool=pools[0] if pools else None)
+    if not pools:
+        return {"write_set": fixed}
+    count = pools[0]._count
+    return present(write_set=fixed, pool=pools[0]._members, pool_count=None if count == 1 else count)

@@ -30,8 +30,13 @@ class LeaseView:
 
     @property
     def chosen(self) -> str | None:
-        """The member of the pool that was granted, or `None` without a pool."""
+        """The member of the pool that was granted, or the first of several. `None` without a pool."""
         return self._state.granted.get("chosen")
+
+    @property
+    def members(self) -> list[str]:
+        """All members of the pool that were granted, in its order."""
+        return list(self._state.granted.get("members") or ([self.chosen] if self.chosen else []))
 
     @property
     def previous(self) -> list[Json]:

@@ -15,7 +15,7 @@ from temporalio.worker import Worker
 
 from .._client import AsyncClient
 from .._common.time import Duration, now
-from .._common.types import OneOf, Scope
+from .._common.types import OneOf, Scope, SomeOf
 from .._lease.lease import RETRY_S
 from ..errors import (
     ApprovalPending,
@@ -54,6 +54,7 @@ def assigner(
     workers: Sequence[str] = (),
     expires_in: Duration | None = None,
     lifetime: Duration | None = None,
+    max_attempts: int | None = None,
 ) -> Worker:
     """Return the Temporal worker that creates, continues and cancels jobs for `execute_job`.
 
@@ -67,6 +68,8 @@ def assigner(
         workers: As for `Client.assign_job`.
         expires_in: As for `Client.assign_job`.
         lifetime: As for `Client.assign_job`.
+        max_attempts: As for `Client.assign_job`. A job that stops is not canceled, and `execute_job` fails
+            with `AssignmentPaused` until a person has continued it.
     """
     if not isinstance(client, AsyncClient):
         raise ConfigurationError(f"an assigner needs a ringfence.AsyncClient, not {type(client).__name__}")
@@ -78,10 +81,11 @@ def assigner(
         strict: bool = False,
         redo: bool = False,
         pool: list[dict[str, Any]] | None = None,
+        pool_count: int = 1,
     ) -> str | None:
         scopes: list[Scope | OneOf] = [Scope(**entry) for entry in write_set]
         if pool:
-            scopes.append(OneOf([Scope(**entry) for entry in pool]))
+            scopes.append(SomeOf(pool_count, [Scope(**entry) for entry in pool]))
         reserve = partial(
             client.assign_job,
             job,
@@ -90,6 +94,7 @@ def assigner(
             expires_in=expires_in,
             wait=math.inf,
             lifetime=lifetime,
+            max_attempts=max_attempts,
         )
         with heartbeats_in_task(), classified_errors():
             # A job in its place would begin with an empty history, and repeat the writes of earlier workers.

@@ -141,7 +141,9 @@ async def _continue_when_ready(job_id: str) -> str | None:
 
 async def _assign(job: str, write_set: PooledWriteSet, redo: bool) -> str | None:
     fields, strict = write_set_fields(write_set), True
-    assigning = _start(ASSIGN, job, fields["write_set"], strict, redo, fields.get("pool"))
+    # During a rollout, the assigner may not yet take a count.
+    count = [fields["pool_count"]] if "pool_count" in fields else []
+    assigning = _start(ASSIGN, job, fields["write_set"], strict, redo, fields.get("pool"), *count)
     try:
         return await asyncio.shield(assigning)
     except asyncio.CancelledError:

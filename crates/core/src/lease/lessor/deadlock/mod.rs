@@ -1,8 +1,9 @@
 //! Deadlock detection in the wait-for graph.
 //!
 //! A run keeps its leases while it waits, so it can finish only if each of its waiters can be granted. A waiter can be
-//! granted if the runs that block its fixed scopes can finish, and so can those that block *one* member of its pool.
-//! Lock delays and automatic leases end on their own, and so block nothing here.
+//! granted if the runs that block its fixed scopes can finish, and so can those that block *enough* members of its pool.
+//! Lock delays and automatic leases end on their own, and so block nothing here. Neither does a freeze for which a
+//! request waits.
 //!
 //! A log entry [searches](search) from one run, within a budget. If that is not enough, the leader searches the whole
 //! graph on a copy of the state, and proposes the waiters to reject.
@@ -44,9 +45,11 @@ impl Lessor {
     /// Returns waiters to reject in order to break the cycles through a run. Further cycles can remain, so the caller
     /// searches again unless there are none.
     pub(crate) fn deadlocked_waiters(&self, run: RunId, budget: Budget) -> Vec<LeaseId> {
-        // A run that has got every member of its waiter's pool would wait for itself.
+        // A run that has got too many members of its waiter's pool would wait for itself.
         let mut waiters = self.waiters_of(run).take_while(|_| !self.has_spent(budget));
-        if let Some((lease, _)) = waiters.find(|(_, waiter)| self.has_no_member(waiter)) {
+        if let Some((lease, _)) =
+            waiters.find(|(_, waiter)| self.has_too_few_usable_members(waiter.as_request()))
+        {
             return Vec::from([lease]);
         }
         if self.waiters_of(run).next().is_none() || !self.may_be_awaited(run) {
@@ -68,7 +71,10 @@ impl Lessor {
                     || self.member_queues(&waiter.tenant, &entry.scope).next().is_some()
             };
             self.meter.add_lease(waiter.entry_count());
-            if self.has_spent(rejections) || waiter.write_set.iter().any(changes_graph) {
+            if self.has_spent(rejections)
+                || waiter.write_set.iter().any(changes_graph)
+                || !self.reserved_by(victim).is_empty()
+            {
                 break;
             }
         }
@@ -109,17 +115,15 @@ impl Lessor {
             .filter_map(|lease| Some((*lease, self.waiters.get(lease)?)))
     }
 
-    pub(super) fn has_no_member(&self, waiter: &WaiterRecord) -> bool {
-        !waiter.attributes.pool.is_empty() && self.usable_members(waiter.as_request()).next().is_none()
-    }
-
     /// Returns `false` if no request waits for a run, which is then in no cycle. So the usual case needs no search.
     fn may_be_awaited(&self, run: RunId) -> bool {
         let Some(record) = self.runs.get(&run) else { return false };
 
         // A holder is ahead of all waiters.
-        let held = record.leases.iter().filter_map(|lease| Some((None, &self.leases.get(lease)?.write_set)));
-        let waiting = self.waiters_of(run).map(|(_, waiter)| (Some(waiter.seq), &waiter.write_set));
+        let held = record.leases.iter().filter_map(|lease| Some((None, &*self.leases.get(lease)?.write_set)));
+        let waiting = self.waiters_of(run).flat_map(|(lease, waiter)| {
+            [&*waiter.write_set, self.reserved_by(lease)].map(|it| (Some(waiter.seq), it))
+        });
         let entries = held.chain(waiting).flat_map(|(seq, entries)| entries.iter().map(move |it| (seq, it)));
 
         let budget = self.loop_budget();

@@ -26,8 +26,8 @@ enum Subject<'a> {
     Run(RunId),
     /// A waiter with its ID, or a new request. It needs the blockers of its fixed scopes, and its pool.
     Request(LeaseRequestRef<'a>, Option<LeaseId>),
-    /// Needs any one member. The request's `pool` has those that the search has not yet tried.
-    Pool(LeaseRequestRef<'a>),
+    /// Needs as many members as the request does. The search has tried this many.
+    Pool(LeaseRequestRef<'a>, usize),
     /// Needs the blockers of one member.
     Member(LeaseRequestRef<'a>),
     /// Needs all holders of a scope. Its waiters share this node, so that they do not each list the holders.
@@ -144,11 +144,14 @@ impl<'a> Search<'a> {
             Subject::Run(run) => self.need_requests(node, run),
             Subject::Request(request, _) | Subject::Member(request) => {
                 request.write_set.iter().for_each(|entry| self.need_blockers(node, request, entry));
-                if !request.pool.is_empty() {
-                    self.need_new(node, Subject::Pool(request));
+                if !request.pool.is_empty() && !request.lacks_members() {
+                    self.need_new(node, Subject::Pool(request, 0));
                 }
             }
-            Subject::Pool(_) => return self.try_next_member(node),
+            Subject::Pool(request, _) => {
+                self.nodes[node].missing = request.count;
+                return self.try_next_member(node);
+            }
             Subject::Holders(scope, holders) => self.need_holders(node, scope, holders),
         }
         if self.nodes[node].missing == 0 {
@@ -163,16 +166,19 @@ impl<'a> Search<'a> {
     }
 
     fn try_next_member(&mut self, pool: NodeId) {
-        let Node { subject: Subject::Pool(request), can_finish: false, .. } = self.nodes[pool] else {
+        let Node { subject: Subject::Pool(request, tried), can_finish: false, missing, .. } =
+            self.nodes[pool]
+        else {
             return;
         };
-        let Some((member, untried)) = request.pool.split_first() else { return };
-        self.nodes[pool].subject = Subject::Pool(LeaseRequestRef { pool: untried, ..request });
+        let Some((member, untried)) = request.pool[tried..].split_first() else { return };
+        self.nodes[pool].subject = Subject::Pool(request, tried + 1);
 
         if self.lessor.is_usable(request, member) {
             self.need_new(pool, Subject::Member(request.for_member(member)));
         }
-        self.nodes[pool].missing = 1;
+        // A further member is an alternative, and not a further need.
+        self.nodes[pool].missing = missing;
         if !untried.is_empty() {
             self.pools.push_back(pool);
         }
@@ -217,6 +223,13 @@ impl<'a> Search<'a> {
                 for (_, queued) in queue.ahead(seq, entry.mode) {
                     self.need_run(node, queued.run, queued.lease, scope);
                 }
+            }
+        }
+
+        let reserved = lessor.reserved_before(request.tenant, &entry.scope, request.seq);
+        for reserved in reserved.take_while(|_| !lessor.has_spent(budget)) {
+            if !reserved.member.mode.is_compatible(entry.mode) {
+                self.need_run(node, reserved.run, reserved.lease, &reserved.member.scope);
             }
         }
     }
@@ -325,7 +338,7 @@ impl Search<'_> {
                     continue;
                 }
                 Some(next) => &path[depth_of(next).unwrap_or(0)..],
-                // Only a pool whose members all belong to its own run needs nothing. It follows its request.
+                // Only a pool with too few members besides those of its own run needs nothing. It follows its request.
                 None => &path[path.len().saturating_sub(2)..],
             };
 

@@ -1,7 +1,7 @@
 //! The index of the waiters that have a pool.
 //!
 //! Such a waiter is in the wait queues of its fixed scopes only. This index finds it when a member becomes free, but
-//! keeps no other request away from that member.
+//! keeps no other request away from that member. A second one has the members that are reserved.
 use super::wait_queue::Seq;
 use crate::collections::{OrdMap, scope_map::ScopeMap};
 use ringfence_protocol::{LeaseId, Scope, Tenant, api::WriteSetEntry};

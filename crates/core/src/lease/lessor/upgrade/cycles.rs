@@ -65,7 +65,9 @@ impl Lessor {
     /// Returns the waiter to reject in order to break a cycle through `run`, if there is one.
     pub(crate) fn deadlocked_waiter(&self, run: RunId) -> Option<LeaseId> {
         // A run that has got every member of its waiter's pool would wait for itself.
-        if let Some((lease, _)) = self.waiters_of(run).find(|(_, waiter)| self.has_no_member(waiter)) {
+        if let Some((lease, _)) =
+            self.waiters_of(run).find(|(_, waiter)| self.has_too_few_usable_members(waiter.as_request()))
+        {
             return Some(lease);
         }
 
