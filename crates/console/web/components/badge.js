@@ -12,7 +12,7 @@ export const Badge = ({ tone = "neutral", children }) => html`<span class="badge
 const TONES = [
   ["success", ["active", "approved", "consumed", "done", "finished", "held", "succeeded"]],
   ["info", ["paused", "queued", "reserved", "running", "taken"]],
-  ["warning", ["awaiting_approval", "pending", "unknown", "waiting"]],
+  ["warning", ["awaiting_approval", "pending", "stopped", "unknown", "waiting"]],
   ["danger", ["denied", "failed", "lost", "revoked"]],
 ];
 

@@ -134,8 +134,14 @@ const NO_RECORD_HINTS = {
   business_key: "A business key is found only while its operation is retained.",
 };
 
-/** @param {{field: string, value: string}} props */
-export function Findings({ field, value }) {
+/** @param {{records: import("./types.js").AuditRecord[]}} props */
+const Records = ({ records }) => html`<${Section} flush title="Records">
+  ${records.length > 0 ? html`<${RecordTable} records=${records.slice(-MAX_RECORDS)} />` : html`<p class="card-body muted">No record has this event.</p>`}
+  ${records.length > MAX_RECORDS && html`<p class="card-note">The newest ${MAX_RECORDS} of ${records.length} records</p>`}
+<//>`;
+
+/** @param {{field: string, value: string, event: string}} props The verdict uses the records of all events. */
+export function Findings({ field, value, event }) {
   const query = useFindings(field, value);
   return html`<${Loaded} query=${query} role="auditor" what="the journal">
     ${(/** @type {import("./investigate.js").Findings} */ { verdicts, records, isComplete, restoredAt }) =>
@@ -147,9 +153,6 @@ export function Findings({ field, value }) {
         <//></div>`
         : html`
           ${verdicts.map((verdict) => html`<${VerdictCard} verdict=${verdict} />`)}
-          <${Section} flush title="Records">
-            <${RecordTable} records=${records.slice(-MAX_RECORDS)} />
-            ${records.length > MAX_RECORDS && html`<p class="card-note">The newest ${MAX_RECORDS} of ${records.length} records</p>`}
-          <//>`}
+          <${Records} records=${records.filter((record) => !event || record.event === event)} />`}
   <//>`;
 }

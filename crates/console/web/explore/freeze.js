@@ -70,7 +70,7 @@ function FreezeDialog() {
   const id = useId();
   return html`<${ConfirmDialog} title="Freeze the agents?" confirmLabel="Freeze" onConfirm=${freeze}
     reasonHint="Shown to agents and recorded in the audit journal." onClose=${closeDialog}>
-    <p>Guards and gateways stop the writes of agents until the freeze is lifted, and no command starts under a lease. People's writes continue.</p>
+    <p>Guards and gateways stop the writes of agents until the freeze is lifted, and no command starts under a lease. People's writes continue, and pools skip a frozen member.</p>
     <p>Jobs keep their leases and their queue positions. Open approvals are canceled, and are requested again afterwards.</p>
     <div class="field">
       <label for=${id}>Scope</label>

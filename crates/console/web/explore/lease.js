@@ -15,6 +15,7 @@ import { PastWaits } from "../waits/history.js";
 import { Why } from "../waits/why.js";
 import { ReleaseLeaseButton, RevokeLeaseButton, isCreator } from "./actions.js";
 import { DialogHost } from "./dialog-host.js";
+import { memberCount } from "./lease-scopes.js";
 import { useRun } from "./queries.js";
 import { endReason } from "./records.js";
 
@@ -32,12 +33,16 @@ const Entries = ({ title, entries = [] }) =>
   entries.length > 0 &&
   html`<${Section} flush title=${title}><${Table} label=${title} columns=${WRITE_SET_COLUMNS} rows=${entries} /><//>`;
 
+/** @param {string[]} scopes */
+const links = (scopes) => scopes.map((scope) => html`<div><${ResourceLink} resource=${scope} /></div>`);
+
 /** @param {{lease: Lease, receivedAt: number}} props */
 const Details = ({ lease, receivedAt }) => html`<div class="columns">
   <${Section} title="Details"><${DefinitionList} items=${[
     ["Run", html`<${RunLink} id=${lease.run} />`],
     ["Fence", lease.fence],
-    ["Chosen from the pool", lease.chosen && html`<${ResourceLink} resource=${lease.chosen} />`],
+    ["Chosen from the pool", lease.chosen && links(lease.members ?? [lease.chosen])],
+    ["Skipped as frozen or forbidden", lease.skipped && links(lease.skipped)],
     ["Queue position", lease.queue_position],
     ["Purpose", lease.purpose && html`<${Text} value=${lease.purpose} />`],
     ["Ended by", lease.reason && endReason(lease.reason)],
@@ -53,7 +58,7 @@ const Details = ({ lease, receivedAt }) => html`<div class="columns">
   ]} /><//>
   <div class="stack">
     <${Entries} title="Write set" entries=${lease.write_set} />
-    <${Entries} title="Pool: any one of these" entries=${lease.pool} />
+    <${Entries} title="Pool: any ${memberCount(lease)} of these" entries=${lease.pool} />
   </div>
 </div>`;
 

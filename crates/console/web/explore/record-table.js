@@ -10,6 +10,7 @@ import { Time } from "../components/time.js";
 import { formatTime, plural } from "../lib/format.js";
 import { html, useState } from "../lib/ui.js";
 import { LoadOlderButton } from "./journal.js";
+import { FirstScope } from "./lease-scopes.js";
 import { describe, facts, isRenewal, isWriteStep, writeOutcome } from "./records.js";
 import { MarkIcon } from "./timeline/shapes.js";
 import { Conflicts, WrittenResources } from "./written.js";
@@ -47,6 +48,7 @@ export function RecordLinks({ record: { operation, approval, lease } }) {
 function Row({ record }) {
   const [isOpen, setOpen] = useState(false);
   const { run, principal, resource, resources = [] } = record;
+  const pool = record.lease_details?.pool.map((scope) => ({ scope })) ?? [];
   const cells = [
     html`<${Time} millis date=${false} value=${record.at} />
       <div class="small muted">${formatTime(record.at).slice(0, 10)}</div>`,
@@ -58,6 +60,7 @@ function Row({ record }) {
     [
       resource && html`<${ResourceLink} resource=${resource} />`,
       resources.length > 1 && html`<span class="small muted"> and ${resources.length - 1} more</span>`,
+      pool.length > 0 && html`<div class="small muted">Pool <${FirstScope} entries=${pool} /></div>`,
       (record.operation || record.approval || record.lease) && html`<${RecordLinks} record=${record} />`,
     ],
     html`<button type="button" class="record-toggle" aria-expanded=${isOpen} aria-label="Record ${record.seq}"

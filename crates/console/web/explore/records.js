@@ -92,6 +92,17 @@ const REQUESTS = {
   "request.denied": ["Request", "Request denied"],
 };
 
+/** The name and the description of every event. */
+export const EVENTS = Object.entries({
+  ...Object.fromEntries(Object.entries(REQUESTS).map(([event, [, success]]) => [event, success])),
+  [RECEIPT]: "Receipt of a write",
+  "lease.ended": "Lease ended",
+  "lease.left_queue": "Left the wait queue",
+  "run.over": "Run ended without a request",
+  "operation.changed": "Operation changed",
+  "approval.changed": "Approval changed",
+}).sort();
+
 /** @type {Record<string, string>} */
 const RECEIPT_STAGES = {
   completed: "Target applied the write",

@@ -51,7 +51,8 @@
  * @typedef {{id: string, run: string, state: string, reason: string | null, fence: number | null,
  *   end_fence: number | null, write_set: WriteSetEntry[], ttl_ms: number, waited_ms: number,
  *   expires_in_ms: number, granted_at: string | null, queue_position: number | null,
- *   purpose: string | null, pool?: WriteSetEntry[], chosen?: string}} Lease
+ *   purpose: string | null, pool?: WriteSetEntry[], pool_count?: number, skipped?: string[], chosen?: string,
+ *   members?: string[]}} Lease
  * @typedef {{scope: string, mode: string, held_scope: string, held_mode: string, lease: string, state: string,
  *   run: string, fence: number | null, purpose: string | null, held_since: string,
  *   expires_in_ms: number}} Conflict

@@ -55,13 +55,16 @@ function countUnapplied(job) {
 
 /** @param {{job: Job}} props */
 export function JobBadges({ job }) {
-  const cause = job.attention?.cause ?? job.stuck_because ?? (job.idle_attempts ? "no_progress" : undefined);
+  const cause =
+    job.attention?.cause ??
+    (job.is_stopped ? "max_attempts" : job.stuck_because) ??
+    (job.idle_attempts ? "no_progress" : undefined);
   const unapplied = countUnapplied(job);
   const problem = cause === "expired" ? "half done" : cause && humanize(cause).toLowerCase();
   const state =
     unapplied > 0
       ? html`<${Badge} tone="warning">Finished<//>`
-      : html`<${StateBadge} state=${job.is_paused ? "paused" : job.state} />`;
+      : html`<${StateBadge} state=${job.is_stopped ? "stopped" : job.is_paused ? "paused" : job.state} />`;
 
   return html`${state}${" "}
     ${job.is_ready && html`<${Badge} tone="info">Ready<//>${" "}`}
@@ -72,6 +75,7 @@ export function JobBadges({ job }) {
 /** @param {{job: Job}} props */
 export const IdleNotice = ({ job }) =>
   job.idle_attempts &&
+  !job.is_stopped &&
   html`<${Notice} tone="danger">
     The last ${job.idle_attempts} attempts have applied no write. Check the worker's log, and whether the job's requests
     for approval keep expiring.

@@ -13,6 +13,7 @@
  * @typedef {{id: string, job: string, state: string, strict: boolean, created_by: string, created_at: string,
  *   write_set: import("../explore/types.js").WriteSetEntry[], attempts: Attempt[], may_be_incomplete: boolean,
  *   history: HistoryEntry[], continued_by: string | null, is_paused?: boolean, is_ready?: boolean,
+ *   max_attempts?: number, is_stopped?: boolean,
  *   waits_for?: string[], idle_attempts?: number, unapplied_count?: number, unapplied_calls?: UnappliedCall[],
  *   earlier_runs?: string[], stuck_because?: string, attention?: {cause: string, step: string | null}}} Job
  */

@@ -5,6 +5,7 @@ import { NeedsRole } from "../components/states.js";
 import { Findings, ResourceFindings } from "../explore/findings.js";
 import { useJournal } from "../explore/journal.js";
 import { JournalTable } from "../explore/record-table.js";
+import { EVENTS } from "../explore/records.js";
 import { refreshAll } from "../lib/poll.js";
 import { navigate, urls, useLocation } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
@@ -22,20 +23,24 @@ const FIELDS = {
   run: { label: "Run", example: "run_…" },
 };
 
-/** @typedef {{field: string, value: string}} Search */
+/** @typedef {{field: string, value: string, event: string}} Search */
 
 /** @param {Search} current */
 function SearchForm(current) {
   const id = useId();
-  const [{ field, value }, setDraft] = useState(current);
+  const [{ field, value }, setDraft] = useState({ field: current.field, value: current.value });
   useEffect(() => setDraft(current), [current.field, current.value]);
 
   /** @param {Event} event */
   function submit(event) {
     event.preventDefault();
     if (field === current.field && value.trim() === current.value) refreshAll();
-    else navigate(urls.activity({ [field]: value.trim() }));
+    else navigate(urls.activity({ [field]: value.trim(), event: current.event }));
   }
+
+  /** @param {{currentTarget: HTMLSelectElement}} change */
+  const selectEvent = ({ currentTarget }) =>
+    navigate(urls.activity({ [field]: value.trim(), event: currentTarget.value }), { replace: true });
 
   return html`<form class="card card-body audit-search" role="search" onSubmit=${submit}>
     <div class="field">
@@ -51,13 +56,20 @@ function SearchForm(current) {
         value=${value}
         onInput=${(/** @type {{currentTarget: HTMLInputElement}} */ event) => setDraft({ field, value: event.currentTarget.value })} />
     </div>
+    <div class="field">
+      <label for="${id}-event">Event</label>
+      <select id="${id}-event" value=${current.event} onChange=${selectEvent}>
+        <option value="">All events</option>
+        ${EVENTS.map(([name, description]) => html`<option value=${name}>${name}: ${description}</option>`)}
+      </select>
+    </div>
     <button class="button primary">Search</button>
   </form>`;
 }
 
 /** @param {Search} props */
-function Records({ field, value }) {
-  const journal = useJournal("/v1/audit", { [field]: value, limit: 100 });
+function Records({ field, value, event }) {
+  const journal = useJournal("/v1/audit", { [field]: value, event, limit: 100 });
   const isResource = field === "resource";
   const link =
     value &&
@@ -73,7 +85,8 @@ function Records({ field, value }) {
 export function ActivityPage() {
   const { searchParams } = useLocation();
   const field = Object.keys(FIELDS).find((name) => searchParams.get(name)) ?? "key";
-  const search = { field, value: searchParams.get(field) ?? "" };
+  const event = EVENTS.find(([name]) => name === searchParams.get("event"))?.[0] ?? "";
+  const search = { field, value: searchParams.get(field) ?? "", event };
   return html`
     <${PageHeader} title="Activity"
       description="The audit journal. Search for a key, an operation or a resource to see how often a command was executed." />

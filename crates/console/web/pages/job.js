@@ -14,6 +14,7 @@ import { Cancellation } from "../jobs/cancellation.js";
 import { History, UnappliedCalls } from "../jobs/history.js";
 import { ResolveStepDialog } from "../jobs/resolve.js";
 import { hasReportedCalls, IdleNotice, JobBadges, StuckStepNotice } from "../jobs/status.js";
+import { StoppedNotice } from "../jobs/stopped.js";
 import { ReportedCalls } from "../jobs/unapplied.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
@@ -37,6 +38,7 @@ function Details({ job }) {
   return html`<${Section} title="Details"><${DefinitionList} items=${[
     ["ID", html`<a class="mono" href=${urls.run(job.id)}>${job.id}</a>`],
     ["Assigned", html`<${Time} value=${job.created_at} /> <span class="muted">by</span> ${job.created_by}`],
+    ["Max attempts", job.max_attempts],
     ["Write set", scopes.length > 0 && html`<${ShortList} items=${scopes} noun="scopes" class="" />`],
   ]} /><//>`;
 }
@@ -125,6 +127,7 @@ export function JobPage({ id }) {
     <${Loaded} query=${query}>${(/** @type {Job} */ job) => html`
       ${job.state === "canceled" && !job.continued_by && html`<${Cancellation} id=${job.id} />`}
       <${StuckStepNotice} job=${job} onResolve=${onResolve} />
+      ${!job.continued_by && html`<${StoppedNotice} job=${job} />`}
       <${IdleNotice} job=${job} />
       <${HistoryNotice} job=${job} />
       ${!job.continued_by && html`<${Why} id=${id} />`}

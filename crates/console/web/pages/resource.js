@@ -1,10 +1,11 @@
-// The current holders and gateway writes of a resource or scope, and its timeline.
+// The current holders of a resource or scope, its writes and its timeline.
 
 import { PageHeader, Section } from "../components/layout.js";
 import { Loaded, NeedsRole } from "../components/states.js";
 import { BreakGlassButton } from "../explore/break-glass.js";
 import { DialogHost } from "../explore/dialog-host.js";
 import { HolderList } from "../explore/holders.js";
+import { LatestWrites } from "../explore/latest-writes.js";
 import { loadOccupancy, subtreeRoot } from "../explore/queries.js";
 import { Timeline } from "../explore/timeline/index.js";
 import { WriteList } from "../gateway/writes.js";
@@ -56,6 +57,7 @@ export function ResourcePage({ resource }) {
         <${Loaded} query=${query}>${(/** @type {Occupancy} */ data) => html`<${WriteList} writes=${data.writes} />`}<//>
       <//>`
     }
+    ${isValid && !subtreeRoot(resource) && html`<${LatestWrites} resource=${resource} />`}
     ${isAuditor && isValid && !subtreeRoot(resource) && html`<${HoldersAt} resource=${resource} />`}
     ${
       isAuditor

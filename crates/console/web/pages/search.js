@@ -7,6 +7,7 @@ import { LeaseLink, ResourceLink, RunLink } from "../components/links.js";
 import { EmptyState, Loaded, Notice } from "../components/states.js";
 import { Text } from "../components/text.js";
 import { Ago } from "../components/time.js";
+import { memberCount } from "../explore/lease-scopes.js";
 import { MAX_RESULTS, isResource, prefixOf, search } from "../explore/search.js";
 import { JobBadges } from "../jobs/status.js";
 import { formatCount, plural } from "../lib/format.js";
@@ -49,7 +50,7 @@ const jobResult = (job) => html`<li class="result">
 const leaseResult = (
   lease,
 ) => html`<${Result} state=${lease.state} link=${html`<${LeaseLink} full id=${lease.id} />`}>
-  <${Text} mono value=${lease.write_set[0]?.scope ?? `one of ${lease.pool?.map(({ scope }) => scope).join(", ")}`} /><${RunLink} id=${lease.run} />
+  <${Text} mono value=${lease.write_set[0]?.scope ?? `${memberCount(lease)} of ${lease.pool?.map(({ scope }) => scope).join(", ")}`} /><${RunLink} id=${lease.run} />
 <//>`;
 
 /** @param {any} approval */
@@ -140,7 +141,7 @@ function groupsOf(text, { jobs, runs, leases, approvals, operations, scopes, jou
 const NothingFound = ({ text }) => html`<div class="card"><${EmptyState} icon="search" title="Nothing found">
   <p>
     An ID or a key must be complete. A prefix finds only resources that have a lease, a pending request or an unknown
-    outcome now. An empty result does not prove that nothing was executed.
+    outcome now, and a part of a name only the newest jobs. An empty result does not prove that nothing was executed.
   </p>
   ${text.includes("/") && isResource(text) && html`<p>Open the page of <${ResourceLink} resource=${text} />.</p>`}
 <//></div>`;
@@ -159,7 +160,7 @@ export function SearchPage() {
         ${results.failures.map((failure) => html`<${Notice} tone="warning" role="alert"><${Text} value=${failure} /><//>`)}
         ${results.omissions.map(
           (omission) => html`<${Notice} tone="warning">
-            ${omission} An auditor finds the newest records under <a href=${urls.activity()}>Activity</a>.
+            ${omission} An auditor finds more under <a href=${urls.activity()}>Activity</a>.
           <//>`,
         )}
         ${groups.map((group) => html`<${Group} key=${group.title} ...${group} />`)}

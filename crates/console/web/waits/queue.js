@@ -27,8 +27,11 @@ const PAGE_SIZE = 100;
 const WaitLink = ({ lease }) =>
   html`<a class="small nowrap" href=${urls.lease(lease.id)}>waiting for ${formatDuration(lease.waited_ms, 1)}</a>`;
 
-/** @param {{pool: Lease["pool"], scope: string}} props `scope` is the one on which the waiter is blocked. */
-function PoolNote({ pool = [], scope }) {
+/** @param {{lease: Lease, scope: string}} props `scope` is the one on which the waiter is blocked. */
+function PoolNote({ lease: { pool = [], pool_count: count }, scope }) {
+  if (count)
+    return html`<span class="muted">, and needs ${count} of</span> <${FirstScope} entries=${pool} />`;
+
   const others = pool.filter((member) => member.scope !== scope);
   if (others.length === 0) return null;
   const relation = others.length < pool.length ? "or" : "and";
@@ -44,7 +47,7 @@ function Blocked({ root, entry: { lease, blockers } }) {
   return html`<li class="blocked">
     <div>
       <${RunLink} id=${lease.run} /> <span class="muted">wants</span> <${ResourceLink} resource=${conflict.scope} />
-      <${PoolNote} pool=${lease.pool} scope=${conflict.scope} />
+      <${PoolNote} lease=${lease} scope=${conflict.scope} />
       ${!direct && html`${" "}<span class="muted">behind</span> <${RunLink} id=${conflict.run} />`}
       ${
         write &&
@@ -77,10 +80,15 @@ function Root({ waiters, isPaged, receivedAt }) {
 /** @param {QueueEntry} entry */
 function showWithoutRoot({ lease, blockers }) {
   const isBlocked = blockers.length > 0;
+  const lacksMembers =
+    !isBlocked && (lease.skipped?.length ?? 0) + (lease.pool_count ?? 1) > (lease.pool?.length ?? Infinity);
+  const reason = lacksMembers
+    ? "needs more members of its pool than are usable now"
+    : "is granted its lease when it reconnects";
   return html`<li key=${lease.id} class="blocker blocker-head">
-    <${Badge}>${isBlocked ? "Waiting" : "Not blocked"}<//>
+    <${Badge}>${isBlocked || lacksMembers ? "Waiting" : "Not blocked"}<//>
     <div>
-      <${RunLink} id=${lease.run} /> <span class="muted">${isBlocked ? "is behind" : "is granted its lease when it reconnects"}</span>
+      <${RunLink} id=${lease.run} /> <span class="muted">${isBlocked ? "is behind" : reason}</span>
       ${isBlocked && html`${" "}<${RunLink} id=${blockers[0].run} />`}
     </div>
     <${WaitLink} lease=${lease} />

@@ -25,11 +25,13 @@ def holder(tenant: Tenant, name: str, scope: str, mode: str = "exclusive", **fie
     return run
 
 
-def enqueue(tenant: Tenant, run: Run, scope: str | None, cleanup: ExitStack, pool: Sequence[str] = ()) -> Any:
+def enqueue(
+    tenant: Tenant, run: Run, scope: str | None, cleanup: ExitStack, pool: Sequence[str] = (), **terms: Any
+) -> Any:
     """Keep the run waiting for a scope or a pool until the test ends, and return its waiting lease."""
     field, scopes = ("pool", pool) if pool else ("write_set", [str(scope)])
     entries = [{"scope": each, "mode": "exclusive"} for each in scopes]
-    body = {"write_set": [], field: entries, "ttl_ms": 300_000, "wait_ms": 300_000}
+    body = {"write_set": [], field: entries, "ttl_ms": 300_000, "wait_ms": 300_000, **terms}
     url = f"{run.api.urls[0]}/v1/leases"
     options = {"headers": run.api.headers, "json": body, "timeout": 310}
     thread = threading.Thread(target=HTTP.post, args=(url,), kwargs=options)

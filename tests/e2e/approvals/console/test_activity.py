@@ -6,8 +6,10 @@ import pytest
 from playwright.sync_api import expect
 
 from approvals.rules.tenant import Run
+from jobs.workers.plain_worker import Worker, assign
 
 from .history import ORDER, audited, charge_receipt, holder, receipt, release, start_charge
+from .scenarios import region
 
 KEY = "charge+7f3a9c1e"
 
@@ -121,3 +123,22 @@ def test_run_is_listed_inspected_and_revoked(tenant, open_console):
     page.go_back()
     page.get_by_role("navigation", name="State").get_by_role("link", name="Active").click()
     expect(page.locator("tbody tr")).to_have_text([re.compile("older")])
+
+
+def test_a_resource_lists_its_latest_writes_and_activity_filters_by_event(tenant, open_console):
+    worker = Worker(tenant, assign(tenant, "reprice", ORDER))
+    for version in range(11):
+        change = {"resource": ORDER, "kind": "edited", "columns": ["orders.total"], "version": str(version)}
+        receipt(tenant, worker, "completed", ORDER, changes=[change])
+
+    page = open_console(f"/ui/resources/{ORDER}", "auditor")
+    writes = region(page, "Latest writes")
+    newest = [re.compile(f"reprice.*edited: orders.total{version}$") for version in range(10, 0, -1)]
+    expect(writes.locator("tbody tr")).to_have_text(newest)
+    expect(writes).to_contain_text(f"SELECT * FROM ringfence.edits_of('{ORDER}');")
+
+    writes.get_by_role("link", name="Show all receipts").click()
+    events = region(page, "Records").locator(".record-event")
+    expect(events).to_have_text(["Target applied the write"] * 11)
+    page.get_by_label("Event").select_option("assignment.create")
+    expect(events).to_have_text(["Job assigned"])

@@ -8,7 +8,7 @@ from jobs.workers.plain_worker import TARGET, Worker, assign, change_arguments, 
 
 from .browser import check_appearance
 from .history import HOSTILE, HOSTILE_SHOWN, ORDER
-from .scenarios import definition
+from .scenarios import button, definition, region
 from .tab import navigate, refresh
 
 
@@ -275,3 +275,38 @@ def test_a_write_that_a_freeze_holds_back_is_waiting_until_its_worker_ends(tenan
     refresh(page)
     expect(outcome).to_have_text("Unknown")
     expect(resolve).to_be_visible()
+
+
+@pytest.mark.parametrize("has_written", [True, pytest.param(False, marks=pytest.mark.matrix)])
+def test_a_stopped_job_shows_its_failures_and_its_assigner_continues_it(tenant, open_console, has_written):
+    job = assign(tenant, "import", max_attempts=2)
+    if has_written:
+        worker = Worker(tenant, job)
+        worker.write("pay")
+        worker.fail()
+    for name in ("host-a", "host-b"):
+        end(tenant, Worker(tenant, job, worker_name=name).id, "out of memory")
+
+    page = open_console("/ui/jobs?state=stuck", "approver", "orchestrator")
+    expect(rows(page, "Jobs").locator('[data-label="State"]')).to_have_text("Stopped Stuck: max attempts")
+    page.get_by_role("link", name="import").click()
+    notice = page.locator("#content .notice")
+    expect(notice).to_contain_text("It keeps its write set" if has_written else "It holds no write set")
+    expect(region(page, "Why it waits")).to_contain_text("host-b: failed: out of memory")
+    if not has_written:
+        check_appearance(page, "job-stopped")
+
+    button(notice, "Continue").click()
+    expect(page.get_by_role("dialog")).to_contain_text("This starts no worker")
+    button(page, "Continue job").click()
+    expect(page.locator(".page-title .badge")).to_have_text("Reserved")
+    Worker(tenant, definition(page, "ID").inner_text()).write("ship")
+
+
+@pytest.mark.matrix
+def test_only_the_assigner_is_offered_to_continue_a_job(tenant, open_console):
+    job = assign(tenant, "import", max_attempts=1)
+    Worker(tenant, job).fail()
+    page = open_console(f"/ui/jobs/{job}", "approver", "admin")
+    expect(page.locator("#content .notice")).to_contain_text("needs the token of its assigner")
+    expect(button(page, "Continue")).to_have_count(0)

@@ -9,7 +9,7 @@ from approvals.rules.tenant import Run, Tenant
 
 from .browser import check_appearance
 from .history import audited, enqueue, holder, read_lease, release
-from .scenarios import RULE, approval_page, button, pending
+from .scenarios import RULE, approval_page, button, definition, pending, region
 from .tab import navigate
 
 RELEASE = "release/prod-eu"
@@ -227,3 +227,29 @@ def test_waiter_with_only_a_pool_is_shown_on_every_page(tenant, open_console, cl
     release(holders[1])
     expect(page.get_by_role("table", name="Write set")).to_contain_text("staging/b")
     expect(page.locator("#content")).to_contain_text("Chosen from the pool")
+
+
+def test_a_request_for_several_members_shows_their_number_and_those_that_it_skips(
+    tenant, open_console, cleanup
+):
+    members = ["gpu/a", "gpu/b", "gpu/c"]
+    busy = holder(tenant, "trainer", "gpu/a")
+    tenant.admin.call("POST", "/v1/freeze", {"frozen": True, "reason": "broken fan", "scopes": ["gpu/b"]})
+    lease = enqueue(tenant, Run(tenant, name="tuner"), None, cleanup, members, pool_count=2)
+
+    page = open_console("/ui/leases", "approver")
+    expect(page.locator(".blocked")).to_contain_text("wants gpu/a, and needs 2 of gpu/a and 2 more")
+    navigate(page, f"/ui/leases/{lease['id']}")
+    expect(region(page, "Pool: any 2 of these")).to_be_visible()
+    expect(definition(page, "Skipped as frozen or forbidden")).to_have_text("gpu/b")
+
+    release(busy)
+    expect(definition(page, "Chosen from the pool").get_by_role("link")).to_have_text(["gpu/a", "gpu/c"])
+
+
+@pytest.mark.matrix
+def test_a_waiter_whose_pool_is_frozen_is_shown_as_waiting(tenant, open_console, cleanup):
+    tenant.admin.call("POST", "/v1/freeze", {"frozen": True, "reason": "broken fan", "scopes": ["gpu/b"]})
+    enqueue(tenant, Run(tenant), None, cleanup, ["gpu/a", "gpu/b"], pool_count=2)
+    page = open_console("/ui/leases", "approver")
+    expect(page.locator(".blocker")).to_contain_text(re.compile("Waiting.*needs more members of its pool"))
