@@ -20,6 +20,7 @@ use axum::{
     extract::FromRequestParts,
     http::{Method, Uri, request::Parts},
 };
+use futures_util::future::Either;
 use ringfence_core::{
     Actor, ClientRequest, Now, OperationRefusal, Refusal, Reply, RequestKey, RequestKind, SessionHash, State,
     Subject,
@@ -314,11 +315,30 @@ impl Call {
         consistency: Consistency,
         read: impl FnOnce(&State, &Subject, Now) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<(T, u64), ApiError> {
-        let copy = self.read(consistency, |state, subject, now| Ok((state.clone(), subject.clone(), now)));
-        let ((state, subject, now), index) = copy.await?;
+        self.read_offloaded_unless(consistency, |_, _| false, read).await
+    }
 
-        let read = spawn_blocking(move || read(&state, &subject, now)).await;
-        let read = read.map_err(|error| ApiError::internal("failed to read the state", error))?;
+    /// Like [`Self::read_offloaded`], but reads inline if `is_short`. The clone and the other thread would then cost more
+    /// than the rest of the request.
+    pub(crate) async fn read_offloaded_unless<T: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        is_short: impl FnOnce(&State, &Subject) -> bool,
+        read: impl FnOnce(&State, &Subject, Now) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<(T, u64), ApiError> {
+        let started = self.read(consistency, |state, subject, now| {
+            if is_short(state, subject) {
+                return read(state, subject, now).map(Either::Left);
+            }
+            let (state, subject) = (state.clone(), subject.clone());
+            Ok(Either::Right(spawn_blocking(move || read(&state, &subject, now))))
+        });
+        let (offloaded, index) = match started.await? {
+            (Either::Left(value), index) => return Ok((value, index)),
+            (Either::Right(offloaded), index) => (offloaded, index),
+        };
+
+        let read = offloaded.await.map_err(|error| ApiError::internal("failed to read the state", error))?;
         read.map(|value| (value, index)).map_err(|refusal| ApiError::refused(refusal).at(index))
     }
 }

@@ -3,6 +3,7 @@ use crate::http::{
     extract::{call::Call, path::ResourcePath},
     response::{ApiError, large::EncodedResponse},
 };
+use ringfence_core::{State, Subject};
 use ringfence_protocol::{ResourceId, gateway::ResourceReport};
 
 /// Get a resource's holders, the highest fencing token retained for it, and the gateway writes that block it.
@@ -16,7 +17,9 @@ pub(crate) async fn show(
     ResourcePath(resource): ResourcePath,
 ) -> Result<EncodedResponse, ApiError> {
     let consistency = call.parameters()?.consistency()?;
-    let read = call.read_offloaded(consistency, move |state, subject, now| {
+    let checked = resource.clone();
+    let is_short = |state: &State, subject: &Subject| state.has_short_report(subject, &checked);
+    let read = call.read_offloaded_unless(consistency, is_short, move |state, subject, now| {
         let leases = state.read_resource(subject, &resource, now)?;
         Ok(serde_json::to_vec(&ResourceReport {
             leases,

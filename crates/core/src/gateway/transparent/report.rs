@@ -9,6 +9,8 @@ use ringfence_protocol::{
 
 const MAX_LISTED: usize = 100;
 const MAX_REJECTED: usize = 5;
+/// Maximum number of holders and waiters in a short report.
+const MAX_SHORT_LEASES: usize = 64;
 
 fn describe(
     subject: &Subject,
@@ -32,6 +34,19 @@ fn describe(
 }
 
 impl State {
+    /// Returns whether [`Self::read_resource`] and [`Self::resource_writes`] take little time. One operation rules that
+    /// out, because its command can be large.
+    #[must_use]
+    pub fn has_short_report(&self, subject: &Subject, resource: &ResourceId) -> bool {
+        let Some(tenant) = &subject.tenant else { return true };
+        let own = OperationIndex::Resource(tenant.clone(), resource.clone());
+        self.lessor.has_few_leases(tenant, &resource.scope(), MAX_SHORT_LEASES)
+            && self.operations.listed(own, None).next().is_none()
+            && self.gateway.overlapping_holds(tenant, resource).next().is_none()
+            && (self.gateway.calls().is_empty()
+                || self.operations.overlapping(tenant, resource).next().is_none())
+    }
+
     /// Returns the gateway writes that block a resource, those that wait for it, and its latest rejected or settled ones.
     /// `detail` words the explanation of each.
     #[must_use]

@@ -68,6 +68,15 @@ impl Lessor {
         (1..).zip(waiters).map(|(position, (_, waiter))| Waiter { position, ..waiter }).collect()
     }
 
+    /// Returns whether at most `limit` holders and waiters cover a resource. It visits no more than that.
+    pub(crate) fn has_few_leases(&self, tenant: &Tenant, resource: &Scope, limit: usize) -> bool {
+        let Some(record) = self.tenant(tenant) else { return true };
+        let holders = record.index.held().overlapping(resource).flat_map(|(_, it)| it.iter().map(drop));
+        let waiters = record.queues.overlapping(resource).flat_map(|(_, it)| it.iter().map(drop));
+        let members = self.member_queues(tenant, resource).flat_map(|(_, it)| it.iter().map(drop));
+        holders.chain(waiters).chain(members).nth(limit).is_none()
+    }
+
     /// Builds the API view of a lease that is waiting or was never granted.
     pub(crate) fn waiter_view(&self, lease: LeaseId, log_ms: u64, wall: Timestamp) -> Option<Lease> {
         if let Some(waiter) = self.waiter(lease) {

@@ -279,3 +279,21 @@ fn queueing_is_predicted_only_with_a_wait_and_an_earlier_waiter() {
     assert!(would(&stage, "svc/a", 1000));
     assert!(!would(&stage, "svc/a", 0) && !would(&stage, "svc/b", 1000));
 }
+
+#[test]
+fn the_report_of_a_resource_is_short_only_with_few_holders_and_waiters() {
+    let mut stage = stage(65);
+    let is_short = |stage: &Stage, resource: &str| {
+        let state = &stage.world.state;
+        state.has_short_report(&state.subject(&stage.planner).unwrap(), &resource.parse().unwrap())
+    };
+    stage.holds(0, &["svc/**"], Terms::ttl(HOUR));
+    for run in 1..64 {
+        stage.waits(run, &["svc/orders"], 300_000);
+    }
+    assert!(is_short(&stage, "svc/orders"));
+
+    stage.waits(64, &["svc/orders"], 300_000);
+    assert!(!is_short(&stage, "svc/orders"));
+    assert!(is_short(&stage, "svc/invoices"));
+}
