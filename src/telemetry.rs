@@ -78,7 +78,7 @@ fn count(event: &Event, times: u64) {
         Event::Job { change: JobChange::Unapplied(_), .. } => {
             metrics::counter!("ringfence_jobs_unapplied_total").increment(times);
         }
-        Event::Job { change: JobChange::Stuck(_) | JobChange::Idle, .. }
+        Event::Job { change: JobChange::Stuck(_) | JobChange::Idle | JobChange::Stopped, .. }
         | Event::Withdrawn { .. }
         | Event::PoliciesChanged { .. } => {}
         Event::Approval { state, .. } => {
@@ -139,6 +139,9 @@ fn log(term: u64, event: &Event) {
         }
         Event::Job { tenant, job_id, change: JobChange::Idle } => {
             tracing::warn!(%tenant, %job_id, cause = "no_progress", term, "a job needs a person; see `ringfence job show`");
+        }
+        Event::Job { tenant, job_id, change: JobChange::Stopped } => {
+            tracing::warn!(%tenant, %job_id, cause = "max_attempts", term, "a job needs a person; see `ringfence why`");
         }
         Event::Job { tenant, job_id, change } => {
             tracing::debug!(%tenant, %job_id, ?change, term, "job");

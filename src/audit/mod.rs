@@ -27,6 +27,7 @@ mod segments;
 mod tests;
 mod view;
 mod writer;
+mod writes;
 
 pub(crate) use archive::{
     Archive, ArchiveBatch, ArchiveQuery, ArchiveReader, PermanentKeys, encode as encode_operation,

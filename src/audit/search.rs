@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 
 /// Maximum number of segments searched for a resource's last write. Limits latency, since most searches find
 /// none.
-const MAX_LOOKBACK_SEGMENTS: usize = 256;
+pub(super) const MAX_LOOKBACK_SEGMENTS: usize = 256;
 
 /// Maximum number of segment indexes rebuilt while the caller waits.
 pub(super) const MAX_INLINE_REBUILDS: usize = 4;
@@ -36,6 +36,8 @@ pub(super) const MAX_INLINE_REBUILDS: usize = 4;
 /// A key on the first record of every index that covers idempotency keys. An index without it is
 /// rebuilt by the first search for a key.
 const INDEXES_KEYS: u64 = u64::from_be_bytes(*b"has keys");
+/// The same for an index that covers events.
+const INDEXES_EVENTS: u64 = u64::from_be_bytes(*b"by event");
 
 /// A filter on audit records. Unset fields match everything.
 #[derive(Debug, Clone, Default)]
@@ -48,6 +50,8 @@ pub(crate) struct RecordFilter {
     pub(crate) operation: Option<OperationId>,
     /// The idempotency key of the operation records and receipts to match.
     pub(crate) key: Option<String>,
+    /// The name of the event to match.
+    pub(crate) event: Option<String>,
 }
 
 /// A query for audit records.
@@ -66,8 +70,8 @@ pub(crate) struct JournalQuery {
 /// A walk over the records with any of some index keys.
 struct Scan {
     keys: Vec<u64>,
-    /// Whether the index must cover idempotency keys.
-    by_key: bool,
+    /// The marker that an index needs to have those keys, unless every index has them.
+    marker: Option<u64>,
     seqs: Range<u64>,
     backwards: bool,
     limit: usize,
@@ -134,7 +138,7 @@ impl Search {
         saved().map_or_else(|| Ok(make()?), Ok)
     }
 
-    fn record_at(&self, place: JournalPosition) -> Result<JournalRecord, JournalError> {
+    pub(super) fn record_at(&self, place: JournalPosition) -> Result<JournalRecord, JournalError> {
         self.view.reader.record_at(place, &mut self.block.borrow_mut())
     }
 
@@ -185,8 +189,8 @@ impl Search {
         });
         let hashes: Vec<_> =
             forms.map(|form| self.view.cipher.key_hash(Some(&question.tenant), &form)).collect();
-        let keys = self.keys(question, &hashes);
-        let scan = Scan { keys, by_key: key.is_some(), seqs, backwards, limit: question.limit };
+        let (keys, marker) = self.keys(question, &hashes);
+        let scan = Scan { keys, marker, seqs, backwards, limit: question.limit };
         self.scan(&scan, |record| {
             matches(question, record)
                 && (key.is_none()
@@ -201,7 +205,7 @@ impl Search {
     /// [`FindError`]
     pub(crate) fn webhook_events(&self, after: u64, limit: usize) -> Result<Vec<AuditRecord>, FindError> {
         let keys = vec![by_webhook_event(&self.view.cipher)];
-        let scan = Scan { keys, by_key: false, seqs: after + 1..u64::MAX, backwards: false, limit };
+        let scan = Scan { keys, marker: None, seqs: after + 1..u64::MAX, backwards: false, limit };
         self.scan(&scan, |record| keys::webhook_event(record).is_some())
     }
 
@@ -220,7 +224,7 @@ impl Search {
         let mut found = Vec::new();
         for at in order {
             let segment = &segments[at];
-            let mut hits = self.hits_in_index(at, &scan.keys, scan.by_key)?;
+            let mut hits = self.hits_in_index(at, &scan.keys, scan.marker)?;
             hits.retain(|hit| scan.seqs.contains(&(segment.before + hit.record + 1)));
             if scan.backwards {
                 hits.reverse();
@@ -298,13 +302,14 @@ impl Search {
         Ok(Some(written.payload))
     }
 
-    /// Returns the most selective index keys that cover the query.
-    fn keys(&self, question: &JournalQuery, key_hashes: &[String]) -> Vec<u64> {
-        let JournalQuery { tenant, about: RecordFilter { run, scope, operation, .. }, .. } = question;
+    /// Returns the most selective index keys that cover the query, and the marker of the indexes that have them.
+    fn keys(&self, question: &JournalQuery, key_hashes: &[String]) -> (Vec<u64>, Option<u64>) {
+        let JournalQuery { tenant, about: RecordFilter { run, scope, operation, event, .. }, .. } = question;
         if !key_hashes.is_empty() {
-            return key_hashes.iter().map(|hash| by_key(&self.view.cipher, tenant, hash)).collect();
+            let keys = key_hashes.iter().map(|hash| by_key(&self.view.cipher, tenant, hash));
+            return (keys.collect(), Some(INDEXES_KEYS));
         }
-        match (operation, run, scope) {
+        let keys = match (operation, run, scope) {
             (Some(operation), ..) => vec![by_operation(&self.view.cipher, tenant, *operation)],
             (None, Some(run), _) => vec![by_run(&self.view.cipher, tenant, *run)],
             (None, None, Some(scope)) => {
@@ -312,23 +317,31 @@ impl Search {
                     scope.covering_subtrees().map(|above| by_scope(&self.view.cipher, tenant, &above));
                 above.chain([by_scope(&self.view.cipher, tenant, scope.as_str())]).collect()
             }
-            (None, None, None) => vec![by_tenant(&self.view.cipher, tenant)],
-        }
+            (None, None, None) => {
+                if let Some(key) =
+                    event.as_ref().and_then(|event| keys::by_event(&self.view.cipher, tenant, event))
+                {
+                    return (vec![key], Some(INDEXES_EVENTS));
+                }
+                vec![by_tenant(&self.view.cipher, tenant)]
+            }
+        };
+        (keys, None)
     }
 
     /// Returns the records of a segment that match any of the keys.
-    fn hits(&self, at: usize, keys: &[u64]) -> Result<Vec<Hit>, FindError> {
-        self.hits_in_index(at, keys, false)
+    pub(super) fn hits(&self, at: usize, keys: &[u64]) -> Result<Vec<Hit>, FindError> {
+        self.hits_in_index(at, keys, None)
     }
 
-    fn hits_in_index(&self, at: usize, keys: &[u64], by_key: bool) -> Result<Vec<Hit>, FindError> {
+    fn hits_in_index(&self, at: usize, keys: &[u64], marker: Option<u64>) -> Result<Vec<Hit>, FindError> {
         let View { segments, active, reader, .. } = &self.view;
         if at + 1 == segments.len() {
             return Ok(active.find(keys));
         }
         let number = segments[at].number;
-        let find = |keys| SegmentIndex::find_saved(reader.directory(), number, keys);
-        let is_current = || !by_key || find(&[INDEXES_KEYS]).is_some_and(|hits| !hits.is_empty());
+        let find = |keys: &[u64]| SegmentIndex::find_saved(reader.directory(), number, keys);
+        let is_current = || marker.is_none_or(|marker| find(&[marker]).is_some_and(|hits| !hits.is_empty()));
         let saved = || find(keys).filter(|_| is_current());
         self.load_or_rebuild(saved, || Ok(self.rebuild_index(at)?.find(keys)))
     }
@@ -369,8 +382,9 @@ fn reported_write(record: AuditRecord, tenant: &Tenant, resource: &ResourceId) -
 }
 
 fn matches(question: &JournalQuery, record: &AuditRecord) -> bool {
-    let RecordFilter { run, scope, operation, .. } = &question.about;
+    let RecordFilter { run, scope, operation, event, .. } = &question.about;
     record.tenant.as_ref() == Some(&question.tenant)
+        && event.as_ref().is_none_or(|event| record.event == *event)
         && run.is_none_or(|run| record.run == Some(run))
         && operation.is_none_or(|operation| record.operation == Some(operation))
         && scope.as_ref().is_none_or(|scope| keys::concerns(record, scope))
@@ -387,8 +401,8 @@ pub(super) fn build_index(segment: &Segment, cipher: &RecordCipher) -> SegmentIn
 
 /// Adds the next record of a segment to its index.
 pub(super) fn index_record(index: &mut SegmentIndex, offset: u64, keys: keys::IndexKeys) {
-    let marker = (index.records() == 0).then_some(INDEXES_KEYS);
-    index.add(offset, keys.into_iter().chain(marker));
+    let markers = (index.records() == 0).then_some([INDEXES_KEYS, INDEXES_EVENTS]);
+    index.add(offset, keys.into_iter().chain(markers.into_iter().flatten()));
 }
 
 /// Returns the index keys of an encoded record.

@@ -206,7 +206,7 @@ pub(crate) static ROUTES: &[Route] = &[
         ErrorCode::ScopeUnknown,
         WriteSetConflict,
     ]),
-    write("POST", "/v1/assignments/{assignment}/continue", Permission::TakeJob).errors(&[
+    write("POST", "/v1/assignments/{assignment}/continue", Permission::TakeJob).for_sessions().errors(&[
         IndexRebuilding,
         ErrorCode::ApprovalPending,
         ErrorCode::AssignmentExpired,
@@ -310,7 +310,7 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/leases/cancel", Permission::HoldLease).errors(&[InvalidTransition, NotFound]),
     read("/v1/resources/{*resource}", Permission::ReadTenant)
         .for_sessions()
-        .query(STALE)
+        .query(&["consistency", "latest_writes"])
         .errors(&[InvalidResource]),
     read("/v1/summary", Permission::ReadTenant).for_sessions(),
     read("/v1/scopes", Permission::ReadTenant)
@@ -484,7 +484,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .errors(&[InvalidResource, RevisionCompacted]),
     read("/v1/audit", Permission::ReadAudit)
         .for_sessions()
-        .query(&["run", "resource", "operation", "key", "order", "after", "limit", "cursor"])
+        .query(&["run", "resource", "operation", "event", "key", "order", "after", "limit", "cursor"])
         .errors(&[IndexRebuilding, InvalidResource]),
     write("POST", "/v1/audit", Permission::AddReceipt).errors(&[InvalidResource, InvalidTransition]),
     write("POST", "/v1/audit/batch", Permission::AddReceipt).errors(&[InvalidTransition]),

@@ -162,6 +162,7 @@ async fn a_non_strict_assignment_is_rejected_but_a_stored_one_can_be_finished() 
         expires_in_ms: 600_000,
         wait_ms: 0,
         lifetime_ms: 600_000,
+        max_attempts: None,
     };
     let token = consensus.read(|state, _| state.token_by_hash(SecretHash::of(&world.orchestrator).bytes()));
     let request = RequestKind::Job(Box::new(JobRequest::Create(new)));

@@ -1,4 +1,4 @@
-//! Checks jobs by the rows of their target alone.
+//! Checks jobs by the rows of their target, and by their state when they have stopped.
 use super::{Findings, HistoryIndex};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,9 +41,50 @@ pub(super) fn whole(facts: &HistoryIndex<'_>) -> Findings {
     findings
 }
 
+/// A job that is continued gets all of its attempts again. It is seen twice at one stop if a request to continue it fails.
+pub(super) fn stopped(facts: &HistoryIndex<'_>) -> Findings {
+    let (mut findings, mut earlier) = (Findings::default(), BTreeMap::new());
+    for &(at_us, job) in &facts.stopped_jobs {
+        if facts.jobs_across_restore.contains(&(job.agent, job.job)) {
+            continue;
+        }
+        let before = earlier.insert((job.agent, job.job), job.attempts);
+        let has_used_attempts =
+            before == Some(job.attempts) || job.attempts >= before.unwrap_or(0) + job.max_attempts;
+        findings.expect(has_used_attempts, at_us, || {
+            format!("{job:?} has stopped early, last after {before:?} attempts")
+        });
+        findings.expect(job.has_write_set || !job.needs_write_set, at_us, || {
+            format!("{job:?} has lost its write set")
+        });
+    }
+    findings
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::StoppedJob;
+
+    #[test]
+    fn an_early_stop_or_a_lost_write_set_is_a_violation() {
+        let violations = |attempts, has_write_set| {
+            let first = StoppedJob {
+                agent: 7,
+                job: 0,
+                attempts: 3,
+                max_attempts: 2,
+                needs_write_set: true,
+                has_write_set: true,
+            };
+            let second = StoppedJob { attempts, has_write_set, ..first };
+            let mut facts = HistoryIndex::default();
+            facts.stopped_jobs = vec![(0, &first), (1, &second)];
+            stopped(&facts).violations.len()
+        };
+        assert_eq!([violations(3, true), violations(5, true)], [0, 0]);
+        assert_eq!([violations(4, true), violations(5, false)], [1, 1]);
+    }
 
     #[test]
     fn a_skipped_or_repeated_write_is_a_violation() {

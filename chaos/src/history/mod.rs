@@ -10,6 +10,7 @@ mod recorder;
 
 pub use event::{
     Entry, Event, FaultPhase, Header, Holding, Invocation, LeaseRequest, LedgerRow, Outcome, ProcessState,
+    StoppedJob,
 };
 pub use file::{ReadError, read};
 pub use intent::{Intent, IntentRequest};

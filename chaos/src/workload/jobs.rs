@@ -1,17 +1,20 @@
-//! Jobs whose workers crash, pause and undo a step, and whose requests are lost or arrive late.
+//! Jobs whose workers crash, pause and undo a step, that stop and are continued, and whose requests are lost or late.
 //!
 //! An agent starts its next job only once the cluster reports the last as finished, so the target's rows alone show
 //! which jobs must be complete. Nobody resolves a step, and each attempt has a new token for the target.
 use super::{Agent, agent::entry};
-use crate::{history::Event, job_target::JobTarget};
-use anyhow::{Result, bail, ensure};
+use crate::{
+    history::{Event, StoppedJob},
+    job_target::JobTarget,
+};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use http::{Request, Response};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use ringfence_client::{SendError, job::JobWrite};
+use ringfence_client::{Client, ErrorKind, SendError, job::JobWrite};
 use ringfence_protocol::{
-    ErrorCode, Mode,
-    api::{CreateAssignment, TakeAssignment},
+    ErrorCode, Mode, RunId,
+    api::{CreateAssignment, HistoryOutcome, TakeAssignment},
 };
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -20,6 +23,8 @@ use std::{
 
 /// With the faults below, about every third attempt finishes its job.
 const MAX_ATTEMPTS: u32 = 60;
+/// The `max_attempts` of every job, which is low so that many stop.
+const MAX_FAILURES: u32 = 2;
 
 /// The connection between an agent's workers and the target.
 struct Link {
@@ -80,6 +85,28 @@ pub(super) async fn work(mut agent: Agent) {
     }
 }
 
+/// Records a job that has stopped, and continues it as a person would.
+async fn continue_stopped(agent: &Agent, client: &Client, number: u32, name: &str) -> Result<RunId> {
+    let listed = client.jobs().name(name).await?;
+    let job = client.job(listed.last().context("the stopped job is not listed")?.id).await?.body;
+
+    // A delayed request may have continued it already.
+    if job.is_stopped {
+        let has_written = job.history.iter().any(|entry| {
+            entry.outcome == HistoryOutcome::Done && entry.undoes.is_none() && entry.undone_by.is_none()
+        });
+        agent.stage.recorder.record(Event::JobStopped(StoppedJob {
+            agent: agent.number(),
+            job: number,
+            attempts: job.attempts.last().map_or(0, |attempt| attempt.number),
+            max_attempts: MAX_FAILURES.into(),
+            needs_write_set: has_written && !job.is_paused,
+            has_write_set: !job.write_set.is_empty(),
+        }));
+    }
+    Ok(client.continue_job(job.id, Duration::ZERO).await?.body.id)
+}
+
 /// Succeeds if the job has finished, in this attempt or an earlier one.
 async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>, attempts: &mut u32) -> Result<()> {
     let (client, name) = (agent.stage.access.orchestrator()?, format!("{}/{number}", agent.number()));
@@ -87,8 +114,18 @@ async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>, attempts: &mu
     let mut request =
         CreateAssignment::new(name.parse()?, vec![entry(&format!("jobs/{}", agent.number()), mode)]);
     request.expires_in_ms = Some(2000);
-    let id = match client.assign_job(&request).await {
+    request.max_attempts = Some(MAX_FAILURES);
+    let mut assigned = client.assign_job(&request).await;
+    // A cluster that is being upgraded rejects the limit.
+    if assigned.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::InvalidTransition)) {
+        request.max_attempts = None;
+        assigned = client.assign_job(&request).await;
+    }
+    let id = match assigned {
         Err(error) if error.code() == Some(ErrorCode::AssignmentFinished) => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::JobPaused => {
+            continue_stopped(agent, &client, number, &name).await?
+        }
         assigned => assigned?.body.id,
     };
 
@@ -98,13 +135,8 @@ async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>, attempts: &mu
         client.take_job(id, &terms, Duration::ZERO, move |request| Arc::clone(&link).send(request)).await?;
     *attempts += 1;
     let token = format!("Bearer token-{}", agent.random.random::<u64>());
-    let has_payment = client
-        .job(id)
-        .await?
-        .body
-        .history
-        .iter()
-        .any(|it| it.name.as_ref().is_some_and(|it| it.as_str() == "pay"));
+    let view = client.job(id).await?.body;
+    let has_payment = view.history.iter().any(|it| it.name.as_ref().is_some_and(|it| it.as_str() == "pay"));
 
     let append = |action: &'static str, crashes: bool| {
         let request = Request::post(format!("http://shop.test/{name}/{action}"))

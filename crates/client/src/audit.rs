@@ -55,6 +55,8 @@ pub struct AuditFilter {
     pub resource: Option<Scope>,
     /// Only records for this operation.
     pub operation: Option<OperationId>,
+    /// Only records of this event, such as `target.receipt`.
+    pub event: Option<String>,
     /// Only records with a greater sequence number.
     pub after: Option<u64>,
     /// The page to return.
@@ -74,6 +76,7 @@ impl Client {
             .with("run", run.as_deref())
             .with("resource", filter.resource.as_ref().map(Scope::as_str))
             .with("operation", operation.as_deref())
+            .with("event", filter.event.as_deref())
             .with("after", after.as_deref())
             .page(&filter.page);
         self.ask(Call::get(query.build())).await

@@ -35,7 +35,8 @@ pub enum ErrorKind {
     ApprovalDenied,
     /// The job has already finished. Drop its message.
     JobFinished,
-    /// The job is paused. Drop its message, because [continuing](crate::Client::continue_job) it gives it a new ID.
+    /// The job is paused, or has reached its `max_attempts`. Drop its message, and send another after
+    /// [continuing](crate::Client::continue_job) it.
     JobPaused,
     /// The job was canceled. Drop its message.
     JobCanceled,

@@ -242,6 +242,8 @@ pub fn recent_jobs() -> usize {
 
 /// Number of attempts in a row without an applied write after which a job counts as stuck.
 pub const MAX_IDLE_ATTEMPTS: u64 = 3;
+/// Highest `max_attempts` of a job.
+pub const MAX_FAILED_ATTEMPTS: u64 = 100;
 /// Time without a worker, or without a step, after which a job that holds its write set can count as stuck.
 pub const STUCK_AFTER_MS: u64 = 30_000;
 /// Maximum number of a waiter's blockers, and of its roots, in a response or an audit record.

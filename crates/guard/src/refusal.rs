@@ -70,6 +70,16 @@ pub enum Reason {
          operation is resolved"
     )]
     OutcomeUnknown,
+    /// An operation with another key has an unknown outcome, and blocks the resource.
+    #[error(
+        "an operation on this resource has an unknown outcome; the service's owner must resolve the key `{key}` of {principal}"
+    )]
+    BlockedByUnknown {
+        /// The owner of that operation's key.
+        principal: ringfence_protocol::Principal,
+        /// Its idempotency key.
+        key: Box<str>,
+    },
     /// The operation has since been claimed again or resolved.
     #[error(
         "the operation has been claimed by another attempt or has already ended; check its current state"
@@ -383,7 +393,9 @@ impl Reason {
             Self::KeyInvalid(_) | Self::KeyNoIdentity(_) => ErrorCode::IdempotencyKeyInvalid,
             Self::FingerprintConflict { .. } => ErrorCode::FingerprintConflict,
             Self::OperationInProgress { .. } => ErrorCode::OperationInProgress,
-            Self::OutcomeUnknown | Self::OtherCluster(_) => ErrorCode::OutcomeUnknown,
+            Self::OutcomeUnknown | Self::BlockedByUnknown { .. } | Self::OtherCluster(_) => {
+                ErrorCode::OutcomeUnknown
+            }
             Self::Failover { .. } | Self::OutdatedPolicy | Self::Frozen { .. } => ErrorCode::Busy,
             Self::ReadPositions { code, .. } => *code,
             Self::Superseded => ErrorCode::InvalidTransition,
@@ -480,7 +492,9 @@ impl From<Refusal> for Problem {
                 problem.retry_after_ms = Some(0);
             }
             Reason::Frozen { .. } => problem.field = Some("grant".to_owned()),
-            Reason::OutcomeUnknown => problem.state = Some(OperationState::Unknown),
+            Reason::OutcomeUnknown | Reason::BlockedByUnknown { .. } => {
+                problem.state = Some(OperationState::Unknown)
+            }
             Reason::Unauthenticated(_)
             | Reason::InvalidPrecondition { .. }
             | Reason::PreconditionRequired(_)

@@ -86,7 +86,8 @@ fn add_job_members(problem: &mut Problem, refusal: &JobRefusal) {
     if *refusal == JobRefusal::Canceled {
         problem.state = Some(OperationState::Canceled);
     }
-    if *refusal == JobRefusal::Paused {
+    // A worker treats both alike: it drops the message, and does not cancel the job.
+    if matches!(refusal, JobRefusal::Paused | JobRefusal::Stopped(_)) {
         problem.field = Some("paused".into());
     }
     let JobRefusal::History(refusal) = refusal else { return };

@@ -42,7 +42,8 @@ export interface ProcessorOptions extends Omit<TakeOptions, "attempt"> {
  * Returns a processor for BullMQ's `Worker`, which takes the job in the message's `data.jobId` and calls `work`.
  *
  * A retry replaces a stalled worker at once. The message completes without a result if the job has already finished, or
- * is paused and does not wait for an approver.
+ * is paused and does not wait for an approver. It fails for good if the job has reached its `maxAttempts`, so send a
+ * new message after `continueJob`.
  */
 export function assignedProcessor<Message extends JobMessage, Result>(
   client: Client,
@@ -79,10 +80,22 @@ export function assignedProcessor<Message extends JobMessage, Result>(
       });
       return isWaiting ? await postpone(message, token, MIN_POLL_MS) : result;
     } catch (error) {
-      if (error instanceof AssignmentFinished || error instanceof AssignmentPaused) return undefined;
+      if (error instanceof AssignmentPaused) return await failIfStopped(client, message, error);
+      if (error instanceof AssignmentFinished) return undefined;
       throw error;
     }
   };
+}
+
+/** A completed message would hide the failure, and start the parent of a flow. */
+async function failIfStopped(
+  client: Client,
+  message: JobMessage,
+  cause: AssignmentPaused,
+): Promise<undefined> {
+  if (!(await client.getJob(message.data.jobId)).is_stopped) return undefined;
+  // BullMQ recognizes this error by its name, and then uses no further attempt.
+  throw Object.assign(new Error(cause.message, { cause }), { name: "UnrecoverableError" });
 }
 
 /** Returns whether to take the job now. A ready one is continued first, and the message gets its latest ID. */

@@ -118,11 +118,11 @@ export class Client extends Api {
   }
 
   /**
-   * Assigns a paused or expired job again with its stored write set and options, and returns the ID for `take`.
+   * Continues a paused, stopped or expired job with its stored write set and options, and returns the ID for `take`.
    *
    * The job's assigner or a listed worker can call this with any of its IDs. Repeating it is safe, because an open job
    * keeps its present ID. Throws `Conflict` if the write set is still taken after `waitMs`, and `AssignmentFinished` or
-   * `AssignmentCanceled` if the job has ended.
+   * `AssignmentCanceled` if the job has ended. A worker's token cannot continue a stopped job.
    */
   continueJob(jobId: string, options: JobWaitOptions = {}): Promise<string> {
     return continueJob(this, jobId, options);

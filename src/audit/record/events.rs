@@ -151,6 +151,9 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
         Event::Job { job_id, change: JobChange::Idle, .. } => {
             job::stuck_because(at, *job_id, "no_progress".to_owned())
         }
+        Event::Job { job_id, change: JobChange::Stopped, .. } => {
+            job::stuck_because(at, *job_id, "max_attempts".to_owned())
+        }
         Event::Job { job_id, change: JobChange::Unapplied(count), .. } => job::unapplied(at, *job_id, *count),
         Event::Withdrawn { .. } | Event::PoliciesChanged { .. } | Event::Job { .. } => {
             unreachable!("these events are not recorded")

@@ -29,6 +29,9 @@ pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher)
     // Other records with a key, such as those of leases, are too frequent to be worth indexing.
     let key_hash = record.key_hash.as_ref().filter(|_| is_about_a_write(record));
     keys.extend(key_hash.map(|hash| by_key(cipher, tenant, hash)));
+    let unversioned = record.resource.as_ref().filter(|_| is_completed_write(record) && written.is_none());
+    keys.extend(unversioned.map(|scope| by_unversioned_write(cipher, tenant, scope.as_str())));
+    keys.extend(by_event(cipher, tenant, &record.event));
     keys.extend(webhook_event(record).map(|_| by_webhook_event(cipher)));
     keys
 }
@@ -59,7 +62,15 @@ pub(crate) fn webhook_event(record: &AuditRecord) -> Option<WebhookEvent> {
 
 /// Returns whether a record is the receipt of a completed write with a resulting version.
 fn is_write_receipt(record: &AuditRecord) -> bool {
-    record.event == RECEIPT && record.stage == Stage::Completed && record.resulting_etag.is_some()
+    is_completed_write(record) && record.resulting_etag.is_some()
+}
+
+/// Returns whether a record is the receipt of a write that has taken effect, and not that of a replay or a failure.
+pub(in crate::audit) fn is_completed_write(record: &AuditRecord) -> bool {
+    let has_failed = record.to_state.as_deref().is_some_and(|state| state != "succeeded");
+    record.event == RECEIPT
+        && record.stage == Stage::Completed
+        && (record.resulting_etag.is_some() || !has_failed)
 }
 
 pub(in crate::audit) fn by_tenant(cipher: &RecordCipher, tenant: &Tenant) -> u64 {
@@ -86,6 +97,17 @@ pub(in crate::audit) fn by_write(cipher: &RecordCipher, tenant: &Tenant, resourc
 
 pub(in crate::audit) fn by_key(cipher: &RecordCipher, tenant: &Tenant, key_hash: &str) -> u64 {
     cipher.lookup_key(5, tenant, key_hash.as_bytes())
+}
+
+/// Returns the index key for the writes to a resource that [`by_write`] lacks, such as those through a gateway.
+pub(in crate::audit) fn by_unversioned_write(cipher: &RecordCipher, tenant: &Tenant, resource: &str) -> u64 {
+    cipher.lookup_key(7, tenant, resource.as_bytes())
+}
+
+/// Returns the index key for an event. The most frequent ones have none, because a scan soon finds them.
+pub(in crate::audit) fn by_event(cipher: &RecordCipher, tenant: &Tenant, event: &str) -> Option<u64> {
+    let is_frequent = matches!(event, "lease.acquire" | "lease.renew" | "lease.release");
+    (!is_frequent).then(|| cipher.lookup_key(8, tenant, event.as_bytes()))
 }
 
 /// Returns the index key for the webhook events of all tenants.

@@ -159,3 +159,60 @@ fn other_searches_fail_fast_only_during_a_background_rebuild() {
     ask(&self::runtime(), MAX_INLINE_REBUILDS).unwrap();
     journal.close();
 }
+
+#[test]
+fn latest_writes_skip_rejections_replays_and_resent_receipts() {
+    let directory = tempfile::tempdir().unwrap();
+    let journal = open(directory.path(), None);
+    journal.record(entry(1));
+    let versioned = json!({"stage": "completed", "resource": "svc/a", "resulting_etag": "41",
+        "idempotency_key": "k", "request_id": "r"});
+    let change = json!({"resource": "svc/a", "kind": "edited", "columns": ["a.total"]});
+    let receipts = [
+        versioned.clone(),
+        versioned,
+        json!({"stage": "completed", "resource": "svc/a"}),
+        json!({"stage": "completed", "resource": "svc/b", "resulting_etag": "7", "changes": [change]}),
+        json!({"stage": "completed", "resource": "svc/a", "to_state": "failed"}),
+        json!({"stage": "replayed", "resource": "svc/a", "resulting_etag": "41"}),
+        json!({"stage": "rejected", "resource": "svc/a"}),
+    ];
+    (2..).zip(&receipts).for_each(|(log_index, reported)| journal.record(receipt(log_index, reported)));
+    wait(&journal, |progress| progress.log_index >= 8);
+
+    let latest = |tenant: &'static str, limit| {
+        let search = view(&journal).search(move |search| {
+            search.latest_writes(&tenant.parse().unwrap(), &"svc/a".parse().unwrap(), limit)
+        });
+        let writes = runtime().block_on(search).unwrap();
+        let shapes = writes.items.iter().map(|write| (write.change.is_some(), write.version.is_some()));
+        (Vec::from_iter(shapes), writes.is_truncated)
+    };
+    assert_eq!(latest("default", 10), (vec![(true, false), (false, false), (false, true)], false));
+    assert_eq!(latest("default", 1), (vec![(true, false)], true));
+    assert_eq!(latest("other", 10), (Vec::new(), false));
+    journal.close();
+}
+
+#[test]
+fn event_search_rebuilds_an_index_without_events() {
+    let directory = tempfile::tempdir().unwrap();
+    let journal = open(directory.path(), None);
+    journal.record(entry(1));
+    journal.record(of_the_run(2));
+    journal.record(receipt(3, &json!({"stage": "completed", "resource": "svc/a"})));
+    (4..=10)
+        .for_each(|log_index| journal.record(applied(log_index, Request::JournalHead("x".repeat(1 << 20)))));
+    wait(&journal, |progress| progress.log_index >= 10);
+
+    let view = view(&journal);
+    let mut outdated = SegmentIndex::default();
+    outdated.add(0, [u64::from_be_bytes(*b"has keys")]);
+    outdated.save(directory.path(), view.segments[0].number).unwrap();
+
+    let about = RecordFilter { event: Some("target.receipt".to_owned()), ..RecordFilter::default() };
+    let question = JournalQuery { tenant: "default".parse().unwrap(), about, after: 0, limit: 10 };
+    let found = runtime().block_on(view.search(move |search| search.find(&question))).unwrap();
+    assert_eq!(Vec::from_iter(found.iter().map(|record| record.event.as_str())), ["target.receipt"]);
+    journal.close();
+}

@@ -32,6 +32,7 @@ use std::io;
     ("run" = Option<RunId>, Query, description = "Filter by run ID."),
     ("resource" = Option<Scope>, Query, description = "Filter by resource ID or scope."),
     ("operation" = Option<OperationId>, Query, description = "Filter by operation ID."),
+    ("event" = Option<String>, Query, description = "Filter by the name of the event, such as `target.receipt`."),
     ("key" = Option<String>, Query, description = "Return only the operation records and receipts with this idempotency key."),
     ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("after" = Option<u64>, Query, description = "Return only records whose `seq` is greater than this value."),
@@ -41,8 +42,8 @@ use std::io;
 pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let (run, operation) = (parameters.get("run")?, parameters.get("operation")?);
-    let about =
-        RecordFilter { run, operation, scope: parameters.scope("resource")?, key: parameters.get("key")? };
+    let (key, event) = (parameters.get("key")?, parameters.get("event")?);
+    let about = RecordFilter { run, operation, scope: parameters.scope("resource")?, key, event };
     find(&call, about, |state, subject| state.read_audit(subject)).await
 }
 

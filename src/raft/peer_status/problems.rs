@@ -1,6 +1,6 @@
 //! The problems that show only when the reports of members and gateways are compared.
 use super::{health::HealthReport, refusals::RefusedWork, upgrade};
-use ringfence_core::{Now, State};
+use ringfence_core::{AbandonedWrite, Now, State};
 use ringfence_protocol::gateway::Condition;
 use ringfence_protocol::{Name, Tenant, Timestamp, api::NodeHealth, gateway::GatewayReplica};
 use serde::{Deserialize, Serialize};
@@ -166,6 +166,7 @@ impl<'a> Survey<'a> {
             .chain(freezes(state))
             .chain(unknown)
             .chain(stuck)
+            .chain(abandoned_writes(state))
             .chain(upgrade::open_work(state))
             .chain(self.backup(state))
             .collect()
@@ -332,6 +333,28 @@ impl<'a> Survey<'a> {
         }
         problems
     }
+}
+
+/// The cluster cannot tell whether such a write is an external effect, or whether its guard has resolved it since.
+fn abandoned_writes(state: &State) -> impl Iterator<Item = HealthProblem> {
+    const MAX_LISTED: usize = 10;
+    let mut writes = state.abandoned_writes();
+    let listed = Vec::from_iter(writes.by_ref().take(MAX_LISTED).map(|write| {
+        let AbandonedWrite { tenant, job_id, principal, entry } = write;
+        let message = format!(
+            "the canceled job {job_id} of tenant `{tenant}` has left a write with an unknown outcome: key `{}` of {principal}",
+            entry.key
+        );
+        let next = "an external effect blocks its resource, so if the guard's `unknown` lists that key, ask the provider and \
+            call the guard's `resolve`; `ringfence job show` has the request";
+        HealthProblem { tenant: Some(tenant.clone()), ..warning("jobs", message, next) }
+    }));
+
+    let more = writes.next().map(|_| {
+        let message = "further canceled jobs have left writes with an unknown outcome".to_owned();
+        warning("jobs", message, "list the blocking ones with each guard's `unknown`")
+    });
+    listed.into_iter().chain(more)
 }
 
 fn freezes(state: &State) -> Vec<HealthProblem> {

@@ -11,11 +11,13 @@ from harness.selection import first_in_ci
 
 from .openapi_compat import breaking_changes
 
-# Old clients tolerate unknown event types. New error codes are checked per route instead.
-EXTENSIBLE = {"WatchEvent", "ErrorCode"}
+# Old clients tolerate unknown event types and causes. New error codes are checked per route instead.
+EXTENSIBLE = {"WatchEvent", "ErrorCode", "WaitCauseKind"}
 
 # Reported changes that break no supported client, as {glob pattern: reason}.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED: dict[str, str] = {
+    "* /v1/policies 200 * .require items: enum changed *": "only an admin adds `max_attempts` to a rule",
+}
 
 
 def baseline():

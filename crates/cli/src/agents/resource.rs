@@ -1,20 +1,24 @@
 //! `ringfence resource`: inspects resources and converts names to resource IDs.
 use super::past_holders;
+use crate::access::audit::changes;
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
     output::escape,
     runs::show_named,
-    show::{Output, Rows, optional, print_result, wire_name},
+    show::{Output, Rows, columns, optional, print_result, wire_name},
 };
 use clap::Subcommand;
 use ringfence_client::Call;
 use ringfence_protocol::{
     OperationState, ResourceId, Role, Scope, Timestamp,
-    api::{Holder, Waiter},
+    api::{Holder, LatestWrites, ReportedWrite, Waiter},
     gateway::{ResourceReport, ResourceWrite, WriteRole},
 };
 use std::process::ExitCode;
+
+/// The number of writes that `resource show` lists.
+const LATEST_WRITES: usize = 10;
 
 /// Inspect resources and convert names to resource IDs.
 #[derive(Debug, Subcommand)]
@@ -24,7 +28,7 @@ pub(crate) enum ResourceCommand {
         /// Name, with `/` between its segments.
         name: String,
     },
-    /// Show the holders and waiters of a resource, and the gateway writes that block it or were rejected.
+    /// Show the holders, waiters and latest writes of a resource, and the gateway writes that block it or were rejected.
     Show {
         /// ID of the resource to show.
         resource: ResourceId,
@@ -44,7 +48,7 @@ pub(crate) async fn run(
             past_holders::run(&resource, at, target, how).await
         }
         ResourceCommand::Show { resource, at: None } => {
-            let read = Call::get(format!("/v1/resources/{resource}"));
+            let read = Call::get(format!("/v1/resources/{resource}?latest_writes={LATEST_WRITES}"));
             show_named::<ResourceReport>(target, how, &target.client(Role::Orchestrator)?.ask(read).await?)
                 .await
         }
@@ -71,6 +75,38 @@ fn explain(write: &ResourceWrite) -> String {
     };
     let (role, run) = (wire_name(role), optional(write.run.as_ref()));
     escape(&format!("{role}: {operation} ({state}), {request} by {run} at {requested_at}{detail}{end}"))
+}
+
+fn write_row(write: &ReportedWrite) -> Vec<String> {
+    let fields = || Vec::from_iter(write.changed_fields.iter().map(ToString::to_string)).join(", ");
+    let change = write.change.as_ref().map_or_else(fields, changes::of_change);
+    vec![
+        write.at.to_string(),
+        optional(write.job.as_ref()),
+        optional(write.run.as_ref()),
+        optional(write.action.as_ref()),
+        if change.is_empty() { optional(write.operation.as_ref()) } else { change },
+    ]
+}
+
+/// Lists the writes, and says where the others are.
+fn latest_writes(resource: &ResourceId, writes: &LatestWrites) -> String {
+    let table = if writes.items.is_empty() {
+        "No write was found.".to_owned()
+    } else {
+        columns(
+            &["WRITTEN AT", "JOB", "RUN", "ACTION", "CHANGE"],
+            writes.items.iter().map(write_row).collect(),
+        )
+    };
+    let older = writes.is_truncated.then(|| {
+        format!("For older writes, run `ringfence audit list --resource {resource} --event target.receipt`.")
+    });
+    let literal = resource.as_str().replace('\'', "''");
+    let people = format!(
+        "People's edits are only in the service's database: SELECT * FROM ringfence.edits_of('{literal}');"
+    );
+    Vec::from_iter([format!("\n{table}")].into_iter().chain(older).chain([people])).join("\n")
 }
 
 impl Rows for ResourceReport {
@@ -104,6 +140,13 @@ impl Rows for ResourceReport {
     fn footer(&self) -> Option<String> {
         let holders = if self.leases.holders.is_empty() { "no holders; " } else { "" };
         let fence = format!("{holders}highest known fence: {}", optional(self.leases.highest_fence.as_ref()));
-        Some(std::iter::once(fence).chain(self.writes.iter().map(explain)).collect::<Vec<_>>().join("\n"))
+        let latest = self.latest_writes.iter().map(|writes| latest_writes(&self.leases.resource, writes));
+        Some(
+            std::iter::once(fence)
+                .chain(self.writes.iter().map(explain))
+                .chain(latest)
+                .collect::<Vec<_>>()
+                .join("\n"),
+        )
     }
 }

@@ -102,7 +102,7 @@ impl Client {
         }
 
         let fate = if latest == id {
-            "its job has expired, but can be continued".to_owned()
+            "its job has expired or stopped, but can be continued".to_owned()
         } else {
             format!("{latest} continues its job")
         };

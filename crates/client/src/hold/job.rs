@@ -82,7 +82,8 @@ impl Client {
 
     /// Continues a job by any of its IDs, with its stored write set and options, waiting up to `wait` for the write set.
     ///
-    /// Repeating the call is safe: it returns the ID of an open job, and assigns a paused or expired one again.
+    /// Repeating the call is safe: it returns the ID of an open job, and assigns a paused or expired one again. A job
+    /// that has reached its `max_attempts` gets them again, unless the client has a worker's token.
     ///
     /// # Errors
     /// Returns `foreign_assignment` unless the caller is the assigner or a listed worker. See also [`Client::assign_job`].

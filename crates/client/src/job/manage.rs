@@ -46,7 +46,7 @@ impl Client {
     /// Returns the job, whose state is `Canceled`, or `Finished` if it is too late. Repeating the call is safe.
     ///
     /// # Errors
-    /// Returns `invalid_transition` if this client's take of `id` has failed, and that ID has expired or its job has
+    /// Returns `invalid_transition` if this client's take of `id` has failed, and that ID has expired or its job has stopped or
     /// continued under another. So a queue's late message cancels nothing. See also [`Client::send`].
     pub async fn cancel_job(&self, id: RunId) -> Result<ApiResponse<AssignedJob>, Error> {
         self.cancel_by_id(id, None).await
@@ -54,7 +54,7 @@ impl Client {
 
     /// Like [`Self::cancel_job`], whether or not this client's take of `id` has failed.
     ///
-    /// With `only_this_id`, the job is returned unchanged if that ID has expired or the job has continued under another.
+    /// With `only_this_id`, the job is returned unchanged if that ID has expired, or the job has stopped or continued under another.
     /// Without it, the job is always canceled.
     ///
     /// # Errors
@@ -79,14 +79,14 @@ impl Client {
             if let Some(later) = job.body.continued_by {
                 job = self.job(later).await?;
             }
-            let AssignedJob { id: latest, state, .. } = job.body;
+            let AssignedJob { id: latest, state, is_stopped, .. } = job.body;
             if matches!(state, JobState::Finished | JobState::Canceled) {
                 return Ok(job);
             }
             let has_expired = state == JobState::Expired;
             match only_this_id {
-                None => self.check_not_outdated(id, latest, has_expired)?,
-                Some(true) if latest != id || has_expired => return Ok(job),
+                None => self.check_not_outdated(id, latest, has_expired || is_stopped)?,
+                Some(true) if latest != id || has_expired || is_stopped => return Ok(job),
                 Some(_) => {}
             }
 

@@ -17,6 +17,17 @@ impl State {
         subject.tenant().cloned()
     }
 
+    /// Authorizes a list of a resource's latest writes, and returns its tenant. Returns `None` for a run or a worker,
+    /// which do not read the histories of other jobs either.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`]
+    pub fn read_latest_writes(&self, subject: &Subject) -> Result<Option<Tenant>, Refusal> {
+        subject.require_permission(Permission::ReadTenant)?;
+        let is_confined = subject.run.is_some() || subject.is_worker();
+        Ok(Some(subject.tenant()?.clone()).filter(|_| !is_confined))
+    }
+
     /// Authorizes a list of gateway replicas. Returns their tenant, and whether their rejections may be shown.
     ///
     /// # Errors

@@ -148,7 +148,7 @@ impl State {
         if !self.retain_job(&tenant, run) {
             self.schedule_run_eviction(run);
         }
-        self.count_attempt(run, apply);
+        self.count_attempt(run, false, apply);
         self.end_attempt(run, apply);
         self.note_job_end(run, apply);
 

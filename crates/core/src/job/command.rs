@@ -138,6 +138,7 @@ pub struct NewJob {
     pub expires_in_ms: u64,
     pub wait_ms: u64,
     pub lifetime_ms: u64,
+    pub max_attempts: Option<u32>,
 }
 
 /// A worker's request to take a job.
@@ -333,6 +334,9 @@ impl NewJob {
         check_range("expires_in_ms", self.expires_in_ms, &limits::TTL_MS)?;
         check_range("wait_ms", self.wait_ms, &(0..=limits::MAX_WAIT_MS))?;
         check_range("lifetime_ms", self.lifetime_ms, &limits::LIFETIME_MS)?;
+        if let Some(max) = self.max_attempts {
+            check_range("max_attempts", max.into(), &(1..=limits::MAX_FAILED_ATTEMPTS))?;
+        }
         check_count("workers", self.workers.len(), 0..=limits::MAX_WORKERS)?;
         let is_invalid = |pattern: &String| {
             pattern != "*" && pattern.strip_suffix('*').unwrap_or(pattern).parse::<Name>().is_err()

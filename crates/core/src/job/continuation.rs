@@ -4,7 +4,7 @@
 use super::{
     Strictness,
     command::{Continuation, NewJob},
-    state::{Jobs, records::JobOptions},
+    state::{Jobs, attempt_limit::AttemptLimit, records::JobOptions},
 };
 use crate::{
     access::{RequestContext, Subject},
@@ -77,8 +77,22 @@ impl State {
         }
 
         let assigner = self.assigner_of(&context.subject, latest)?;
-        let new = self.next_job(latest, continuation)?;
-        self.assign(&RequestContext::new(assigner, context.wall, None), &new, Strictness::Strict, apply)
+        // The limit would not bind a worker that can lift it.
+        if context.subject.is_worker() {
+            self.jobs.check_not_stopped(latest)?;
+        }
+
+        let (new, is_stopped) = (self.next_job(latest, continuation)?, self.jobs.is_stopped(latest));
+        let context = RequestContext::new(assigner, context.wall, None);
+        let assigned = self.assign(&context, &new, Strictness::Strict, apply)?;
+        if !is_stopped {
+            return Ok(assigned);
+        }
+
+        // A job that had released its write set now has a new ID.
+        let id = self.jobs.latest_id(tenant, latest);
+        self.restart_job(id, new.lifetime_ms);
+        Ok(Success { replayed: false, ..assigned })
     }
 
     /// Returns the subject for which the caller continues a job. A listed worker acts for the assigner, as in its attempts.
@@ -125,6 +139,7 @@ impl State {
             expires_in_ms: record.expires_in_ms,
             wait_ms: continuation.wait_ms,
             lifetime_ms: options.lifetime_ms,
+            max_attempts: self.jobs.history(latest).and_then(|it| Some(it.attempt_limit.as_ref()?.max)),
         })
     }
 }
@@ -137,6 +152,9 @@ impl Jobs {
                 (history.options, history.pool) = (Some(Arc::new(options)), new.pool.clone());
                 // A job that is redone is no longer finished.
                 history.unapplied = None;
+                // The count outlasts a pause or an expiry, unless the limit changes.
+                let kept = history.attempt_limit.take().filter(|limit| Some(limit.max) == new.max_attempts);
+                history.attempt_limit = kept.or_else(|| new.max_attempts.map(AttemptLimit::new));
             });
         }
     }
@@ -147,6 +165,7 @@ impl Jobs {
             self.end_wait(id);
             self.update_history(id, |history| {
                 (history.options, history.pool, history.idle_attempts) = Default::default();
+                history.attempt_limit = None;
             });
         }
     }

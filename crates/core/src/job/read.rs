@@ -12,8 +12,8 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
-    RunId, Tenant,
-    api::{AssignedJob, JobFilter, JobState},
+    Principal, RunId, Tenant,
+    api::{AssignedJob, HistoryEntry, HistoryOutcome, JobFilter, JobState, RunState},
     refusal::{JobRefusal, ObjectKind},
 };
 
@@ -39,7 +39,44 @@ pub struct JobCounts {
     pub stuck: u64,
 }
 
+/// A write to a guard whose outcome was unknown when its job was canceled. No attempt will look it up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AbandonedWrite<'a> {
+    /// The job's tenant.
+    pub tenant: &'a Tenant,
+    /// The job's ID.
+    pub job_id: RunId,
+    /// The principal that owns the key.
+    pub principal: &'a Principal,
+    /// The write's entry in the job's history.
+    pub entry: &'a HistoryEntry,
+}
+
 impl State {
+    /// Returns the abandoned writes of the canceled jobs that are not archived yet, newest job first.
+    pub fn abandoned_writes(&self) -> impl Iterator<Item = AbandonedWrite<'_>> {
+        let canceled = self.jobs.records().ended_unfinished().filter_map(|id| {
+            let run =
+                self.lessor.run(id).filter(|run| matches!(run.state, RunState::Ended | RunState::Revoked))?;
+            Some((id, run, self.jobs.history(id)?))
+        });
+        canceled.flat_map(|(job_id, run, history)| {
+            // An operation is reported by itself.
+            let is_abandoned = |entry: &&HistoryEntry| {
+                entry.outcome == HistoryOutcome::Unknown
+                    && entry.target.is_some()
+                    && entry.operation.is_none()
+            };
+            let entries = history.entries.values().map(|entry| &entry.view).filter(is_abandoned);
+            entries.map(move |entry| AbandonedWrite {
+                tenant: &run.tenant,
+                job_id,
+                principal: &run.created_by,
+                entry,
+            })
+        })
+    }
+
     /// Counts the jobs of all tenants.
     #[must_use]
     pub fn job_counts(&self) -> JobCounts {
@@ -185,6 +222,8 @@ impl State {
         job.is_paused = self.is_paused(id);
         job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());
         job.idle_attempts = self.jobs.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
+        job.max_attempts = self.jobs.history(id).and_then(|it| Some(it.attempt_limit.as_ref()?.max));
+        job.is_stopped = self.jobs.is_stopped(id);
         let unapplied = self.jobs.history(id).and_then(|history| history.unapplied.as_ref());
         job.unapplied_count = unapplied.map(|it| it.count).filter(|count| *count > 0);
         job.strict = self.jobs.history(job.continued_by.unwrap_or(id)).is_some();

@@ -331,6 +331,8 @@ pub enum JobChange {
     Idle,
     /// The job finishes with this number of calls undone.
     Unapplied(u64),
+    /// The job has reached its `max_attempts`.
+    Stopped,
 }
 
 /// Maximum number of conflicts listed in an error.

@@ -9,10 +9,10 @@ use crate::{
     limits,
     state::{Now, State},
 };
-use alloc::collections::BTreeMap;
+use alloc::{collections::BTreeMap, vec::Vec};
 use ringfence_protocol::{
     RunId, Tenant,
-    api::{HistoryOutcome, StuckBecause, WaitCause, WaitCauseKind},
+    api::{HistoryOutcome, JobAttempt, StuckBecause, WaitCause, WaitCauseKind},
 };
 
 fn held_for_ms(lease: &LeaseRecord, now: Now) -> u64 {
@@ -59,14 +59,25 @@ impl State {
 
     /// Returns the cause of a job that holds its write set while no worker makes progress.
     pub(super) fn worker_cause(&self, job: RunId, now: Now) -> Option<WaitCause> {
-        let lease = self.lease_of_job(job)?;
+        let lease = self.lease_of_job(job).filter(|_| !self.jobs.is_stopped(job))?;
         if lease.run != job {
             return self.hung_worker(job, lease, now);
         }
 
         let mut cause = self.denial_of(job, &lease.tenant).unwrap_or(WaitCause::new(WaitCauseKind::NoWorker));
         cause.for_ms = Some(held_for_ms(lease, now));
+        if cause.kind == WaitCauseKind::NoWorker {
+            cause.failures = self.idle_attempts_of(job);
+        }
         Some(cause)
+    }
+
+    /// Returns the latest attempts of a job that keeps failing, which another worker is unlikely to finish.
+    fn idle_attempts_of(&self, job: RunId) -> Vec<JobAttempt> {
+        let idle = self.jobs.history(job).filter(|it| it.is_idle()).map_or(0, |it| it.idle_attempts);
+        let attempts = self.jobs.record(job).map_or(&[][..], |record| &record.attempts);
+        let count = usize::try_from(idle).unwrap_or(usize::MAX);
+        attempts[attempts.len().saturating_sub(count)..].to_vec()
     }
 
     fn hung_worker(&self, job: RunId, lease: &LeaseRecord, now: Now) -> Option<WaitCause> {
@@ -102,15 +113,8 @@ impl State {
         }
 
         let entries = self.jobs.history(job)?.entries.iter_backwards().map(|(_, entry)| entry);
-        let unwritten = entries.take_while(|entry| entry.view.outcome != HistoryOutcome::Done);
-        unwritten.filter(|entry| !entry.view.is_finished).find_map(|entry| {
-            let operation = entry.approval_operation.or(entry.view.operation)?;
-            let (approval, record) = if let Some(in_memory) = self.operations.get(operation) {
-                (in_memory.approval?, self.operations.approval(in_memory.approval?)?)
-            } else {
-                let (approval, record) = self.operations.archive_entry(operation)?.approval.as_ref()?;
-                (*approval, record)
-            };
+        entries.take_while(|entry| entry.view.outcome != HistoryOutcome::Done).find_map(|entry| {
+            let (approval, record) = self.approval_of_entry(entry)?;
             denial(WaitCauseKind::Denied, approval, record)
         })
     }

@@ -84,6 +84,14 @@ fn unresolved(record: &Record, now_unix_ms: u64) -> Reason {
     Reason::OperationInProgress { left_ms: left }
 }
 
+/// Like [`unresolved`], for the operation of another key, which the caller does not know.
+fn blocked_by(other: &Record, now_unix_ms: u64) -> Reason {
+    if other.state_at(now_unix_ms) != OperationState::Unknown {
+        return unresolved(other, now_unix_ms);
+    }
+    Reason::BlockedByUnknown { principal: other.id.principal.clone(), key: other.id.key.clone() }
+}
+
 /// Checks for another operation with the same business key, or an unresolved one on the same resource.
 ///
 /// Only an attempt whose key is new is also compared with the records of other clusters.
@@ -122,7 +130,7 @@ fn check_conflicts_in<R: Records>(
         return reuse(rows, &first, attempt, now_unix_ms).map(Some);
     }
     let other = rows.unresolved_on(realm, &request.resource, &id)?.filter(|_| is_adopted);
-    Ok(other.map(|other| Verdict::Refused(unresolved(&other, now_unix_ms))))
+    Ok(other.map(|other| Verdict::Refused(blocked_by(&other, now_unix_ms))))
 }
 
 fn reuse<R: Records>(
@@ -132,7 +140,7 @@ fn reuse<R: Records>(
     now_unix_ms: u64,
 ) -> Result<Verdict, R::Error> {
     if first.is_unresolved() {
-        return Ok(Verdict::Refused(unresolved(first, now_unix_ms)));
+        return Ok(Verdict::Refused(blocked_by(first, now_unix_ms)));
     }
     Ok(match &first.response {
         StoredResponse::Kept(response) => {

@@ -18,6 +18,7 @@ on_every_store!(;
     unknown_outcome_can_be_resolved_manually,
     resource_is_blocked_until_the_outcome_is_known,
     unknown_outcome_is_listed_until_resolved,
+    blocked_write_is_told_which_key_to_resolve,
 );
 
 const DEADLINE_MS: u64 = 60_000;
@@ -129,6 +130,19 @@ fn effect_is_not_looked_up_while_it_may_be_in_flight<S: Bench>() {
     assert_eq!(stage.resolve("one", never(), "asked today"), Err(ErrorCode::OperationInProgress));
     stage.clock.advance_ms(DEADLINE_MS);
     assert!(matches!(stage.claim(&pay(&grant, "one", 100), outside), Ok(Claimed::InDoubt(_))));
+}
+
+fn blocked_write_is_told_which_key_to_resolve<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let grant = stage.payer(5);
+    let claim = stage.begin(&pay(&grant, "one", 100));
+    assert_eq!(stage.settle(claim, EffectOutcome::Unknown), Err(ErrorCode::OutcomeUnknown));
+
+    let blocked = pay(&grant, "two", 100);
+    let claimed = wait(async { stage.guard.claim(stage.store.begin().await, &blocked, BLIND).await });
+    let Err(error) = claimed else { panic!("the resource is not blocked") };
+    let detail = error.into_problem().detail;
+    assert!(detail.contains("resolve the key `one` of orchestrator:"), "{detail}");
 }
 
 fn late_result_is_accepted_until_another_attempt_starts<S: Bench>() {

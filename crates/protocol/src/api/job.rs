@@ -3,7 +3,7 @@ use super::{ToolCall, WriteRoute, WriteSetEntry};
 use crate::{
     ApprovalId, Fence, Fingerprint, Name, OperationId, Principal, Reason, ResourceId, RunId, Timestamp,
 };
-use alloc::{boxed::Box, string::String, vec::Vec};
+use alloc::{boxed::Box, format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// State of an assigned job.
@@ -111,6 +111,13 @@ pub struct AssignedJob {
     /// The reason that the job holds its write set and does nothing with it. The job then counts as stuck.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck_because: Option<super::StuckBecause>,
+    /// The number of attempts in a row without progress after which the job stops. Omitted once it is finished or canceled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// Whether the job has reached `max_attempts`, and cannot be taken until it is continued. It then counts as stuck. Its
+    /// `state` is `reserved` if it keeps its write set, and otherwise `expired`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_stopped: bool,
 }
 
 /// An agent's writing call that a finished job has not applied.
@@ -158,13 +165,18 @@ impl AssignedJob {
             unapplied_count: None,
             unapplied_calls: Vec::new(),
             stuck_because: None,
+            max_attempts: None,
+            is_stopped: false,
         }
     }
 
     /// Returns whether the job needs a person, or makes no progress.
     #[must_use]
     pub const fn is_stuck(&self) -> bool {
-        self.attention.is_some() || self.idle_attempts.is_some() || self.stuck_because.is_some()
+        self.is_stopped
+            || self.attention.is_some()
+            || self.idle_attempts.is_some()
+            || self.stuck_because.is_some()
     }
 
     /// Returns the state as a list of jobs shows it, which tells a paused job from an expired one.
@@ -234,6 +246,29 @@ pub enum AttemptEnd {
 }
 
 impl JobAttempt {
+    /// Describes the end of the attempt, such as `stopped renewing its lease`. Returns `None` while it runs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_end(&self) -> Option<String> {
+        let Some(end) = self.end else { return self.reason.as_ref().map(|reason| reason.as_str().into()) };
+        let text = match end {
+            AttemptEnd::Finished => "finished the job",
+            AttemptEnd::Paused => "paused the job",
+            AttemptEnd::Replaced => "was replaced by a later delivery",
+            AttemptEnd::Expired => "stopped renewing its lease",
+            AttemptEnd::Stalled => "made no progress",
+            AttemptEnd::MaxHold => "reached its time limit",
+            AttemptEnd::JobEnded => "the job was canceled or expired",
+            AttemptEnd::Revoked => "revoked",
+            AttemptEnd::Failed => "failed",
+        };
+
+        // For the other ends, the run's reason repeats the same.
+        let is_explained = matches!(end, AttemptEnd::Failed | AttemptEnd::Revoked);
+        let reason = self.reason.as_ref().filter(|reason| is_explained && reason.as_str() != text);
+        Some(reason.map_or_else(|| text.into(), |reason| format!("{text}: {reason}")))
+    }
+
     #[doc(hidden)]
     #[must_use]
     pub const fn new(

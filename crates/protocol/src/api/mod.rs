@@ -99,7 +99,7 @@ pub use poll::{
     WaitBlocker,
 };
 pub use receipt_changes::{ChangeKind, MAX_LISTED_CHANGES, WrittenResource};
-pub use resource::{Holder, Resource, Waiter};
+pub use resource::{Holder, LatestWrites, ReportedWrite, Resource, Waiter};
 pub use run::{Authority, CreateRun, EndRun, ExtendRun, JoinRun, MAX_LABELS, Run, RunState};
 pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};
 pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};

@@ -60,7 +60,7 @@ pub struct PolicyRule {
     /// Default: `false`.
     #[serde(default)]
     pub one_at_a_time: bool,
-    /// Limits that a lease request must set. Default: none.
+    /// Limits that a lease request or a job must set. Default: none.
     #[serde(default)]
     pub require: Vec<RequiredBound>,
     /// Maximum lease TTL, in milliseconds. Default: no additional limit.
@@ -205,7 +205,7 @@ pub enum BusinessKeyRule {
     Required,
 }
 
-/// A limit that a lease request must set.
+/// A limit that a lease request or a job must set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -214,6 +214,8 @@ pub enum RequiredBound {
     StallMs,
     /// `max_hold_ms`.
     MaxHoldMs,
+    /// A job's `max_attempts`. Other leases are not affected.
+    MaxAttempts,
 }
 
 /// A property of a write that a rule can single out.

@@ -1,5 +1,5 @@
 //! The explanation of what a job, a run or a lease waits for.
-use super::{Conflict, Freeze, JobAttention, Lease};
+use super::{Conflict, Freeze, JobAttempt, JobAttention, Lease};
 use crate::{ApprovalId, OperationId, Principal, Reason, RunId};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -119,6 +119,9 @@ pub struct WaitCause {
     /// The time for which this has lasted, in milliseconds, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
+    /// The job's latest attempts, oldest first, if they have stopped it or it keeps failing. At most 20.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<JobAttempt>,
     /// The cause as a sentence.
     pub text: String,
 }
@@ -138,6 +141,7 @@ impl WaitCause {
             freeze: None,
             reason: None,
             for_ms: None,
+            failures: Vec::new(),
             text,
         }
     }
@@ -171,6 +175,8 @@ pub enum WaitCauseKind {
     Paused,
     /// The job has expired, and has to be continued.
     Expired,
+    /// The job has reached its `max_attempts`, and has to be continued.
+    Stopped,
     /// A cause that this build does not know.
     #[serde(other)]
     Other,

@@ -234,6 +234,9 @@ pub struct ResourceReport {
     /// The gateway writes that block the resource, wait for it, were recently rejected, or have settled. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub writes: Vec<ResourceWrite>,
+    /// The latest completed writes, if the request has asked for them. A run or a worker does not get them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest_writes: Option<crate::api::LatestWrites>,
 }
 
 /// A gateway write at, above or below a resource.

@@ -35,6 +35,8 @@ pub enum JobRefusal {
     Retired,
     /// The node must first load the job with this lookup key from these records of its archive.
     Archived([u8; 16], core::ops::Range<u64>),
+    /// The job has stopped after this number of attempts without progress.
+    Stopped(u32),
 }
 
 /// The reason that a strict job cannot call a step, write or finish.
@@ -108,7 +110,7 @@ impl JobRefusal {
         match self {
             Self::Unknown | Self::NotWorker(_) | Self::NotTaken => ErrorCode::ForeignAssignment,
             Self::Finished => ErrorCode::AssignmentFinished,
-            Self::Expired | Self::Canceled | Self::Paused => ErrorCode::AssignmentExpired,
+            Self::Expired | Self::Canceled | Self::Paused | Self::Stopped(_) => ErrorCode::AssignmentExpired,
             Self::Retired => ErrorCode::KeyRetired,
             Self::Archived(..) => ErrorCode::IndexRebuilding,
             Self::Differs | Self::OtherStrictness => ErrorCode::FingerprintConflict,

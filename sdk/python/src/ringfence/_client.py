@@ -127,6 +127,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         expires_in: Duration | None = None,
         wait: Duration = 0,
         lifetime: Duration | None = None,
+        max_attempts: int | None = None,
         allow: Sequence[str] | None = None,
     ) -> str:
         """Create a job and reserve its write set for a worker. If the job is open, return the same ID again.
@@ -145,6 +146,8 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             wait: Time to wait for conflicting leases and jobs to end. It can be `math.inf`. The job keeps its
                 position in the queue for up to 30 days.
             lifetime: Time for the whole job, from when its write set is reserved. Default: 1 day.
+            max_attempts: The number of attempts in a row without progress after which the job stops until
+                `continue_job`, up to 100. Default: unlimited.
             allow: The scopes within which a worker's run may work. Default: any.
 
         Returns:
@@ -154,10 +157,11 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             Conflict: The write set is still taken after `wait`, or the job was assigned with other arguments.
             AssignmentFinished: A worker has already finished the job.
             AssignmentCanceled: The job was canceled.
+            AssignmentPaused: The job has stopped.
         """
         request = write_set_fields(write_set) | millis(expires_in=expires_in, lifetime=lifetime)
         request |= present(
-            job=name, workers=strings(workers) or None, allow=strings(allow), redo=redo or None
+            job=name, workers=strings(workers) or None, allow=strings(allow), max_attempts=max_attempts
         )
         # Without `strict`, a node that has not been upgraded yet would keep no history for the job.
         request |= present(strict=True, redo=redo or None)
@@ -264,9 +268,9 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
 
     @dual
     async def continue_job(self, assignment: str, *, wait: Duration = 0) -> str:
-        """Assign a paused or expired job again, with its stored write set and options. Repeating it is safe.
+        """Continue a paused, stopped or expired job with its stored options. Repeating it is safe.
 
-        The job's assigner or a listed worker can call this.
+        The job's assigner or a listed worker can call this. A worker's token cannot continue a stopped job.
 
         Args:
             assignment: Any ID of the job.
@@ -288,9 +292,9 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
 
         Args:
             assignment: Any ID of the job.
-            only_this_id: Whether to do nothing if this ID has expired, or if the job has continued under
-                another. Pass `True` in a queue's handler, whose message may be late. Default: `True` if this
-                client's latest `take` of the ID has failed, unless it found the job held or still paused.
+            only_this_id: Whether to do nothing if this ID has expired, or if the job has stopped or continued
+                under another. Pass `True` in a queue's handler, whose message may be late. Default: `True` if
+                this client's latest `take` of the ID has failed, unless the job was held, paused or stopped.
         """
         await cancel(self._root, assignment, only_this_id, self._failed_takes)
 

@@ -174,7 +174,7 @@ class AssignmentCanceled(AssignmentExpired):
 
 
 class AssignmentPaused(AssignmentError, Gone):
-    """A worker has paused the job. Assign it again once the reason for the pause has passed."""
+    """A worker has paused the job, or it has stopped at its `max_attempts`. `continue_job` continues it."""
 
     code = "assignment_expired"
 

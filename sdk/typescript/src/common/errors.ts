@@ -78,7 +78,7 @@ export class AssignmentFinished extends AssignmentError {}
 export class AssignmentExpired extends AssignmentError {}
 /** The job was canceled or revoked. Do not assign it again automatically. */
 export class AssignmentCanceled extends AssignmentExpired {}
-/** A worker has paused the job. Assign it again once the reason for the pause has passed. */
+/** A worker has paused the job, or it has stopped at its `maxAttempts`. `continueJob` continues it. */
 export class AssignmentPaused extends AssignmentError {}
 /** The job ID is malformed, unknown in this cluster and tenant, or meant for other workers. */
 export class ForeignAssignment extends AssignmentError {}

@@ -9,9 +9,9 @@ const MAX_FAILED_TAKES = 10_000;
 /** The options of `cancelAssignment`. */
 export interface CancelOptions extends CallOptions {
   /**
-   * Whether to do nothing if this ID has expired, or if the job has continued under another. Pass true in a queue's
-   * handler, whose message may be late. Default: true if this client's latest `take` of the ID has failed, unless it
-   * found the job held or still paused.
+   * Whether to do nothing if this ID has expired, or if the job has stopped or continued under another. Pass true in a
+   * queue's handler, whose message may be late. Default: true if this client's latest `take` of the ID has failed,
+   * unless it found the job held, paused or stopped.
    */
   onlyThisId?: boolean;
 }
@@ -59,7 +59,7 @@ export async function cancel(
   if (!(onlyThisId ?? client.failedTakes.has(jobId))) return cancelJob(client, jobId, options);
   if ((await endUnlessOutdated(client, jobId, options)) && !onlyThisId)
     warn(
-      `the job of ${jobId} was not canceled, because that ID is outdated and this client's \`take\` of it has failed`,
+      `the job of ${jobId} was not canceled, because that ID is outdated or stopped, and this client's \`take\` of it has failed`,
       "pass `onlyThisId: false` to cancel the job, or `onlyThisId: true` to confirm this",
     );
 }
@@ -69,6 +69,8 @@ async function endUnlessOutdated(client: Client, jobId: string, options: CallOpt
   // Ending an ID that was paused would also end the later one.
   const job = await client.getJob(jobId, options).catch(ignoreNotFound);
   if (job && (hasContinued(job, jobId) || (job.state === "expired" && !job.is_paused))) return true;
+  // A queue's last retry can also be the job's, whose fate is then a person's decision.
+  if (job?.is_stopped) return true;
   await end(client, jobId, "end", options);
   return false;
 }

@@ -44,6 +44,11 @@ export interface AssignJobOptions {
   waitMs?: number;
   /** Time for the whole job with its retries, from when its write set is reserved. Default: 1 day. */
   lifetimeMs?: number;
+  /**
+   * The number of attempts in a row without progress after which the job stops, up to 100. `take` and `assignJob` then
+   * throw `AssignmentPaused` until `continueJob`. Default: unlimited.
+   */
+  maxAttempts?: number;
   /** The scopes within which the workers may act. Default: any. */
   allow?: readonly string[];
   /** Stops waiting. If the job was assigned meanwhile, it expires. */
@@ -105,7 +110,17 @@ export async function assignJob(
       "`assignJob` has no option `strict`, because every job has a history; remove it, and make each write in a step",
     );
 
-  const { workers, expiresInMs, waitMs: totalMs = 0, lifetimeMs, allow, redo, signal, ...rest } = options;
+  const {
+    workers,
+    expiresInMs,
+    waitMs: totalMs = 0,
+    lifetimeMs,
+    maxAttempts,
+    allow,
+    redo,
+    signal,
+    ...rest
+  } = options;
   rejectUnknown(rest);
   const request = {
     job: name,
@@ -113,6 +128,7 @@ export async function assignJob(
     workers,
     expires_in_ms: expiresInMs,
     lifetime_ms: lifetimeMs,
+    max_attempts: maxAttempts,
     allow,
     strict: true,
     redo,

@@ -26,9 +26,14 @@ export interface JobWaitOptions {
   signal?: AbortSignal;
 }
 
-export function throwIfNeverReady({ job, state, is_paused, waits_for }: AssignedJob): void {
+export function throwIfNeverReady({ id, job, state, is_paused, is_stopped, waits_for }: AssignedJob): void {
   if (state === "finished") throw new AssignmentFinished("assignment_finished", `job "${job}" has finished`);
   if (state === "canceled") throw new AssignmentCanceled("assignment_expired", `job "${job}" was canceled`);
+  if (is_stopped)
+    throw new AssignmentPaused(
+      "assignment_expired",
+      `job "${job}" has reached its \`maxAttempts\`; see \`ringfence why ${id}\``,
+    );
   // An open job can still pause or end.
   if (state !== "expired" || waits_for?.length) return;
 

@@ -76,6 +76,18 @@ fn of_cause(cause: &WaitCause, name: &str, job: Option<RunId>) -> Option<Remedy>
             "Check the target, and state whether the operation has `succeeded` or `failed`".to_owned(),
             format!("op resolve {} OUTCOME --evidence EVIDENCE", cause.operation?),
         ),
+        WaitCauseKind::Stopped => (
+            format!(
+                "Remove the cause of the failures. Then continue {name}, and send the printed ID to a worker"
+            ),
+            format!("job continue {}", job?),
+        ),
+        WaitCauseKind::NoWorker if !cause.failures.is_empty() => (
+            format!(
+                "Find the cause of the failures in the workers' logs. To give {name} up, cancel it, which undoes nothing"
+            ),
+            format!("job cancel {}", job?),
+        ),
         WaitCauseKind::NoWorker => (
             format!("Send {} to a worker. If none will take {name}, cancel it, which undoes nothing", job?),
             format!("job cancel {}", job?),

@@ -94,6 +94,11 @@ def test_a_settling_write_and_the_one_behind_it_are_shown(make_site, background)
     assert result(pending.result()) == 200
 
 
+def test_resource_show_lists_a_write_through_the_gateway(site, client):
+    operation = site.operation(client.put("/files/listed"))["id"]
+    assert_mentions(cli(site, "resource", "show", site.id("/files/listed")), operation, client.run.id)
+
+
 def test_op_show_says_what_an_unknown_write_blocks(site, client):
     site.upstream.script(DROP, DROP, DROP)
     manual, create, settled = client.put("/manual"), client.post("/tickets"), client.put("/files/a")

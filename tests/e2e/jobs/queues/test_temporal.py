@@ -56,10 +56,10 @@ async def serve(cluster, temporal_address, client, name):
         options = {"id": uuid.uuid4().hex, "task_queue": name, "execution_timeout": timedelta(minutes=2)}
         return await temporal.start_workflow(RunJob.run, request, **options)
 
-    async def serve(function, client=client, workers=("worker",), slots=1):
+    async def serve(function, client=client, workers=("worker",), slots=1, **options):
         work = activity.defn(name="work")(assigned(client, ttl=60)(function))
         limits = {"max_concurrent_activities": slots, "activity_executor": ThreadPoolExecutor(slots)}
-        await stack.enter_async_context(assigner(temporal, own, task_queue=name, workers=workers))
+        await stack.enter_async_context(assigner(temporal, own, task_queue=name, workers=workers, **options))
         await stack.enter_async_context(
             Worker(temporal, task_queue=name, workflows=[RunJob], activities=[work], **limits)
         )
@@ -92,6 +92,21 @@ async def test_paused_job_is_neither_retried_nor_canceled(serve):
     start = await serve(pause_once)
     assert (await failure(await start())).cause.type == "AssignmentPaused"
     assert await (await start()).result() == 2
+
+
+@pytest.mark.parametrize("waits", [False, pytest.param(True, marks=pytest.mark.matrix)])
+async def test_stopped_job_fails_its_workflow_until_it_is_continued(serve, orchestrator, name, waits):
+    async def fail_once(lease, _):
+        if lease.attempt == 1:
+            raise ValueError("broken")
+        return lease.attempt
+
+    start = await serve(fail_once, max_attempts=1)
+    for _ in range(2):
+        assert (await failure(await start(waits=waits))).cause.type == "AssignmentPaused"
+    [stopped] = orchestrator.jobs(job=name)
+    orchestrator.continue_job(stopped["id"])
+    assert await (await start(waits=waits)).result() == 2
 
 
 async def deploy_async(lease, _):

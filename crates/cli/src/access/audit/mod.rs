@@ -32,7 +32,7 @@ use std::{
 /// Query, export and verify the audit journal.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
-  ringfence audit list --resource release/prod-eu
+  ringfence audit list --resource release/prod-eu --event target.receipt
   ringfence audit explain op_01J…                        # requester, outcome and receipts
   ringfence audit reconcile                              # compare operations with receipts
   ringfence audit head --output json > head.json         # store elsewhere to detect tampering
@@ -51,6 +51,9 @@ pub(crate) enum AuditCommand {
         /// Filter by operation ID.
         #[arg(long)]
         operation: Option<OperationId>,
+        /// Filter by event, such as `target.receipt` for the writes that guards and gateways have reported.
+        #[arg(long, value_name = "NAME")]
+        event: Option<String>,
         /// Start after this sequence number.
         #[arg(long, value_name = "NUMBER")]
         after: Option<u64>,
@@ -132,7 +135,7 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     let client = || target.client(Role::Auditor);
     match command {
-        AuditCommand::List { run, resource, operation, after, paging } => {
+        AuditCommand::List { run, resource, operation, event, after, paging } => {
             let run = match run {
                 None => None,
                 Some(RunArg::Id(id)) => Some(id),
@@ -141,12 +144,13 @@ pub(crate) async fn run(
                     let listing = Listing::new(&client)
                         .with("resource", resource)
                         .with("operation", operation)
+                        .with("event", event)
                         .with("after", after);
                     let url_of = |run| listing.clone().with("run", Some(run)).url("/v1/audit");
                     return show_records(how, list_of_job(&client, &name, paging, url_of).await?);
                 }
             };
-            let filter = AuditFilter { run, resource, operation, after, page: paging.page() };
+            let filter = AuditFilter { run, resource, operation, event, after, page: paging.page() };
             let mut response = client()?.audit(&filter).await?;
             if let Some(scope) = filter.resource.as_ref().filter(|_| how == Output::Table) {
                 changes::show_first(&mut response.body.items, scope);

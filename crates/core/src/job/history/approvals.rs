@@ -6,13 +6,15 @@
 use super::{Worker, stale::PRECONDITION_FAILED};
 use crate::{
     access::RequestContext,
+    job::state::records::Entry,
     operation::claim::Claim,
     outcome::{Refusal, Reply, Success, operation::OperationReply},
     state::{ApplyContext, State},
+    stored::approval::ApprovalRecord,
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
-    OperationState, RunId,
+    ApprovalId, OperationState, RunId,
     api::{ApprovalState, CancelReason, HistoryOutcome, JobState, Operation},
 };
 
@@ -60,6 +62,18 @@ impl State {
         shown.clone_from(self.operations.get(id).expect("the operation was just claimed"));
         shown.outcome = outcome;
         Ok(claimed)
+    }
+
+    /// Returns the request for the approval of an unfinished step's write, also if its operation has ended.
+    pub(crate) fn approval_of_entry(&self, entry: &Entry) -> Option<(ApprovalId, &ApprovalRecord)> {
+        let operation =
+            entry.approval_operation.or(entry.view.operation).filter(|_| !entry.view.is_finished)?;
+        if let Some(in_memory) = self.operations.get(operation) {
+            let approval = in_memory.approval?;
+            return Some((approval, self.operations.approval(approval)?));
+        }
+        let (approval, record) = self.operations.archive_entry(operation)?.approval.as_ref()?;
+        Some((*approval, record))
     }
 
     fn open_approval_operation(&self, id: RunId, number: u64) -> Option<Operation> {

@@ -34,7 +34,8 @@ impl Jobs {
             self.index.paused.insert(id, record.tenant.clone(), until_ms);
         }
         // An abandoned job that has done nothing must not be kept for ever.
-        if history.attention.is_some() || (history.is_idle() && (is_paused || until_ms.is_none())) {
+        let needs_person = history.attention.is_some() || history.is_stopped();
+        if needs_person || (history.is_idle() && (is_paused || until_ms.is_none())) {
             self.index.stuck.insert(id, record.tenant.clone(), until_ms);
         }
     }

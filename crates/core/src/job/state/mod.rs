@@ -1,4 +1,5 @@
 //! The state of jobs. The other files of `job/` have its transitions.
+pub(crate) mod attempt_limit;
 pub(crate) mod followers;
 pub(crate) mod ids;
 pub(crate) mod index;

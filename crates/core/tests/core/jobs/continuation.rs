@@ -43,7 +43,7 @@ impl Job {
         ApprovalId::from_bits(id)
     }
 
-    fn approve(&mut self, approval: ApprovalId) {
+    pub(super) fn approve(&mut self, approval: ApprovalId) {
         let approver = self.world.token("default", "approver", "ann");
         let fingerprint = crate::histories::fingerprint(0);
         self.operate(

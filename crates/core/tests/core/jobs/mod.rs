@@ -40,6 +40,7 @@ mod identity;
 mod progress;
 mod recovery;
 mod scopes;
+mod stopping;
 mod stuck;
 mod workers;
 
@@ -170,6 +171,7 @@ impl Job {
             expires_in_ms: 5000,
             wait_ms: 0,
             lifetime_ms: 20_000,
+            max_attempts: None,
         }
     }
 

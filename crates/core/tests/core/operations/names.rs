@@ -112,6 +112,7 @@ impl Node {
             expires_in_ms: 5000,
             wait_ms: 0,
             lifetime_ms: 20_000,
+            max_attempts: None,
         };
         let create = RequestKind::Job(Box::new(JobRequest::CreateStrict { new, redo }));
         self.send(request(actor, None, create)).map(|done| done.reply)

@@ -31,6 +31,7 @@ impl Stage {
             expires_in_ms: 5000,
             wait_ms,
             lifetime_ms: 20_000,
+            max_attempts: None,
         };
         self.send(self.planner, None, JobRequest::Create(new))
     }

@@ -255,6 +255,8 @@ enum SqlRefusal {
     },
     OutcomeUnknown {
         other_cluster: Option<ClusterId>,
+        /// The principal and the key of the unknown operation.
+        unknown: Option<(ringfence_protocol::Principal, Box<str>)>,
     },
     AnswerTooLarge {
         state: OperationState,
@@ -348,8 +350,15 @@ impl SqlRefusal {
         Ok(match self {
             Self::FingerprintConflict { state } => Reason::FingerprintConflict { state },
             Self::OperationInProgress { left_ms } => Reason::OperationInProgress { left_ms },
-            Self::OutcomeUnknown { other_cluster } => {
-                other_cluster.map_or(Reason::OutcomeUnknown, Reason::OtherCluster)
+            Self::OutcomeUnknown { other_cluster: Some(cluster), .. } => Reason::OtherCluster(cluster),
+            Self::OutcomeUnknown { unknown, .. } => {
+                let own = crate::idempotency::RecordId::of(admission.attempt);
+                match unknown {
+                    Some((principal, key)) if principal != own.principal || key != own.key => {
+                        Reason::BlockedByUnknown { principal, key }
+                    }
+                    Some(_) | None => Reason::OutcomeUnknown,
+                }
             }
             Self::AnswerTooLarge { state, kept_headers } => {
                 Reason::AnswerTooLarge { state, headers: kept_headers }

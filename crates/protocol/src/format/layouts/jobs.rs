@@ -16,6 +16,8 @@ record_layout!(with_json AssignedJob {
         3 => earlier_runs since 13,
         4 => idle_attempts since 14,
         5 => unapplied_count since 15,
+        6 => max_attempts since 18,
+        7 => is_stopped since 18,
     }
     omitted { waits_for, is_ready, unapplied_calls, stuck_because }
 });

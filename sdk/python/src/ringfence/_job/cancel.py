@@ -61,8 +61,9 @@ async def cancel(session: Session, job_id: str, only_this_id: bool | None, faile
     if only_this_id is None and job_id in failed:
         if await _end_unless_outdated(session, job_id):
             log.warning(
-                "the job of %s was not canceled, because that ID is outdated and this client's `take` of it "
-                "has failed; pass only_this_id=False to cancel the job, or only_this_id=True to confirm this",
+                "the job of %s was not canceled, because that ID is outdated or stopped, and this client's "
+                "`take` of it has failed; pass only_this_id=False to cancel the job, or only_this_id=True to "
+                "confirm this",
                 job_id,
             )
     elif only_this_id:
@@ -76,7 +77,9 @@ async def _end_unless_outdated(session: Session, job_id: str) -> bool:
     # Ending an ID that was paused would also end the later one. The cluster may have evicted the job.
     with suppress(NotFound):
         job = await session.get(path_of(job_id))
-        if _has_continued(job, job_id) or (job["state"] == "expired" and not job.get("is_paused")):
+        has_expired = job["state"] == "expired" and not job.get("is_paused")
+        # A queue's last retry can also be the job's, whose fate is then a person's decision.
+        if _has_continued(job, job_id) or has_expired or job.get("is_stopped"):
             return True
     await _end(session, job_id, "end")
     return False

@@ -23,6 +23,10 @@ def raise_if_never_ready(job: Json) -> None:
         raise AssignmentFinished(f"job {name!r} has finished")
     if state == "canceled":
         raise AssignmentCanceled(f"job {name!r} was canceled")
+    if job.get("is_stopped"):
+        raise AssignmentPaused(
+            f"job {name!r} has reached its `max_attempts`; see `ringfence why {job['id']}`"
+        )
     # An open job can still pause or end.
     if state != "expired" or job.get("waits_for"):
         return

@@ -40,7 +40,8 @@ def assigned_task(
     The message is acknowledged late, so the job survives its worker. It returns to the queue, without
     counting as a retry, if the lease is lost, the cluster is unavailable or another worker is still renewing.
     A message with more retries than that worker's replaces it at once.
-    The job is canceled if the task is revoked, or fails with no retry left, unless its ID is outdated.
+    The job is canceled if the task is revoked, or fails with no retry left, unless its ID is outdated. A job
+    that has reached its `max_attempts` is not canceled, and fails its next delivery with `AssignmentPaused`.
 
     A finished job does not run again. Its task keeps its stored result, and returns `None` if it has none.
     Only the delivery that finishes the job continues a chain, calls links or counts towards a chord. If its
