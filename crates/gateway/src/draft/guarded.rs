@@ -79,6 +79,11 @@ pub(super) fn settings(
 }
 
 fn write_settings(declared: &Value, path: &str) -> Result<String, &'static str> {
+    if declared["operation"].is_string() {
+        return Err(
+            "it is an endpoint, whose operations a route cannot tell apart; let agents call it directly",
+        );
+    }
     let action = declared["action"].as_str().ok_or("the guard does not declare its action")?;
     let template = declared["resource"].as_str();
     if template.is_some_and(|template| !template.contains(['/', '{'])) {

@@ -165,6 +165,18 @@ fn a_guarded_route_keeps_what_its_approval_can_need() {
 }
 
 #[test]
+fn an_endpoint_is_left_out_because_its_operations_share_a_path() {
+    let route = |path, action| json!({"method": "POST", "path": path, "resource": "shop/new", "action": action, "creates": true});
+    let mut routes = [route("/graphql", "create"), route("/graphql", "delete"), route("/notes", "create")];
+    routes[0]["operation"] = json!("createNote");
+    routes[1]["operation"] = json!("deleteNote");
+
+    let (text, config) = load(guarded::from_discovery(&json!({"routes": routes}), None).unwrap());
+    assert!(text.contains(&format!("{LEFT_OUT}POST \"/graphql\", because it is an endpoint")), "{text}");
+    assert!(plan(&config, "POST /notes").contains("create shop/new"));
+}
+
+#[test]
 fn a_method_with_punctuation_gets_a_warning() {
     let text = drafted(json!({"paths": {"/notes": {"post": {}}}}), &[], &[]).unwrap();
     let directory = tempfile::tempdir().unwrap();
