@@ -21,7 +21,9 @@ async function onBeforeAppListen(app) {
     parts: ["product_translation.baseId"], softDelete: ["product.deletedAt", "product_variant.deletedAt"],
   });
   const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
-  guard = await Guard.connect({ pool, agent: (req) => req.get("vendure-api-key")?.split(":")[0] });
+  // Vendure verifies a key only in its API, so an unverified one must not get the discovery document's list of tables.
+  const agent = (req) => (/^\/\.well-known\//i.test(req.path) ? undefined : req.get("vendure-api-key")?.split(":")[0]);
+  guard = await Guard.connect({ pool, agent });
   guardRoutes(app.getHttpAdapter().getInstance(), guard).endpoint("/admin-api", { prefix: "shop", ...mutations });
 }
 const app = await bootstrap(config, { onBeforeAppListen });
