@@ -34,7 +34,7 @@ const COLUMNS = [
   { label: "Change", cell: (write) => html`<${Text} value=${describeChange(write)} />` },
   {
     label: "Version",
-    cell: (write) => write.version && html`<${Text} mono value=${version(write.version)} />`,
+    cell: (write) => html`<${Text} mono value=${write.change?.version ?? version(write.version ?? "")} />`,
   },
 ];
 

@@ -299,7 +299,7 @@ def test_a_stopped_job_shows_its_failures_and_its_assigner_continues_it(tenant, 
     button(notice, "Continue").click()
     expect(page.get_by_role("dialog")).to_contain_text("This starts no worker")
     button(page, "Continue job").click()
-    expect(page.locator(".page-title .badge")).to_have_text("Reserved")
+    expect(page.locator(".page-title .badge")).to_have_text(["Reserved"])
     Worker(tenant, definition(page, "ID").inner_text()).write("ship")
 
 
