@@ -287,13 +287,13 @@ fn the_report_of_a_resource_is_short_only_with_few_holders_and_waiters() {
         let state = &stage.world.state;
         state.has_short_report(&state.subject(&stage.planner).unwrap(), &resource.parse().unwrap())
     };
-    stage.holds(0, &["svc/**"], Terms::ttl(HOUR));
+    stage.holds(0, &["svc/orders/**"], Terms::ttl(HOUR));
     for run in 1..64 {
-        stage.waits(run, &["svc/orders"], 300_000);
+        stage.waits(run, &["svc/orders/1"], 300_000);
     }
-    assert!(is_short(&stage, "svc/orders"));
+    assert!(is_short(&stage, "svc/orders/1"));
 
-    stage.waits(64, &["svc/orders"], 300_000);
-    assert!(!is_short(&stage, "svc/orders"));
-    assert!(is_short(&stage, "svc/invoices"));
+    stage.waits(64, &["svc/orders/1"], 300_000);
+    assert!(!is_short(&stage, "svc/orders/1"));
+    assert!(is_short(&stage, "svc/orders/2"));
 }
