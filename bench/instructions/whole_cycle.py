@@ -31,8 +31,8 @@ auth.operator_token_file = "operator.token"
 signing.key_files = ["signing.pem"]
 audit.key_file = "audit.key"
 """
-# The functions of mimalloc through which Rust allocates.
-ALLOCATION = re.compile(r"^cfn=mi_(?:malloc|zalloc|realloc)_aligned\ncalls=(\d+)", re.MULTILINE)
+# The functions through which Rust allocates. Those of mimalloc change with its releases.
+ALLOCATION = re.compile(r"^cfn=__rustc::__rust_(?:alloc|alloc_zeroed|realloc)\ncalls=(\d+)", re.MULTILINE)
 INSTRUCTIONS = re.compile(r"^totals: (\d+)", re.MULTILINE)
 
 
@@ -144,10 +144,10 @@ def main() -> None:
         profiles = "".join((directory / f"{node}.out.1").read_text() for node in (1, 2, 3))
 
     for name, pattern in (("whole-cycle", INSTRUCTIONS), ("allocations", ALLOCATION)):
-        total = sum(map(int, pattern.findall(profiles)))
-        if not total:
+        count = sum(map(int, pattern.findall(profiles))) // (CLIENTS * CYCLES_PER_CLIENT)
+        if not count:
             raise SystemExit(f"the profiles have no count for {name}; check that the program has its symbols")
-        print(name, total // (CLIENTS * CYCLES_PER_CLIENT))
+        print(name, count)
 
 
 if __name__ == "__main__":
