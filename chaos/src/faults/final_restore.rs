@@ -4,6 +4,7 @@ use crate::testbed::OPERATOR;
 use anyhow::{Context, Result, ensure};
 use ringfence_client::{Call, Client, fresh_key};
 use ringfence_protocol::{
+    OperationState,
     api::{CreateOperation, Operation},
     idempotency::IdempotencyKey,
 };
@@ -81,7 +82,10 @@ impl Scenario {
             };
             ensure!(after.iter().any(is_kept), "the operation {} was lost or changed", old.id);
         }
-        for old in before.iter().filter(|it| it.action.as_str() == "pay").take(RETRIED_OPERATIONS) {
+
+        // The retry of a queued operation would claim it, which the freeze rejects.
+        let is_retried = |it: &&Operation| it.action.as_str() == "pay" && it.state != OperationState::Queued;
+        for old in before.iter().filter(is_retried).take(RETRIED_OPERATIONS) {
             let bill = &old.resource;
             let request: CreateOperation = serde_json::from_value(
                 json!({"resource": bill, "action": "pay", "command": {"bill": bill}, "business_key": bill}),
