@@ -22,11 +22,13 @@ pub(super) fn word_explanation(explanation: &mut WaitExplanation, waiter: Waiter
         (Waiter::Run(_), Some(_)) => format!("The job {name}"),
         (Waiter::Run(_), None) => format!("The run {name}"),
     };
-    let verb =
-        if matches!(explanation.state.as_str(), "ended" | "expired" | "finished") { "has" } else { "is" };
+    // A stopped job's state is `reserved` or `expired`, depending on whether it keeps its write set.
+    let is_stopped = explanation.causes.iter().any(|cause| cause.kind == WaitCauseKind::Stopped);
+    let state = if is_stopped { "stopped" } else { explanation.state.as_str() };
+    let verb = if matches!(state, "ended" | "expired" | "finished" | "stopped") { "has" } else { "is" };
     let is_waiting = !(explanation.waits.is_empty() && explanation.causes.is_empty());
     let ending = if is_waiting { "" } else { ", and waits for nothing that the cluster knows of" };
-    explanation.text = format!("{subject} {verb} {}{ending}.", explanation.state);
+    explanation.text = format!("{subject} {verb} {state}{ending}.");
 
     for cause in &mut explanation.causes {
         cause.text = of_cause(cause, &name);

@@ -73,7 +73,7 @@ def test_a_person_finds_the_failures_and_continues_the_job(team, own_client):
     assert "(stuck: max_attempts)" in cli(team, "job", "list", "--state", "stuck")
     why = cli(team, "why", "ship")
     assert "Attempt 2 on `host-1`: failed: out of memory." in why and f"job continue {job}" in why
-    assert "was replaced by a later delivery" in why
+    assert "was replaced by a later delivery" in why and "The job `ship` has stopped." in why
     events = json.loads(cli(team, "audit", "list", "--event", "job.stuck", "--output=json", role="auditor"))
     assert [(each["job"], each["reason"]) for each in events["items"]] == [("ship", "max_attempts")]
 
