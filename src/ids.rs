@@ -5,6 +5,7 @@ use rand::{
     RngExt,
     distr::{Distribution, StandardUniform},
 };
+use std::fmt::Write;
 
 fn draw<T>() -> T
 where
@@ -40,7 +41,10 @@ pub fn ulid_bits() -> u128 {
 /// Returns `prefix` followed by a new ID in 32 hexadecimal digits.
 #[must_use]
 pub fn hex_id(prefix: &str) -> String {
-    format!("{prefix}{:032x}", ulid_bits())
+    // `format!` would grow its buffer for every request.
+    let mut id = String::with_capacity(prefix.len() + 32);
+    write!(id, "{prefix}{:032x}", ulid_bits()).expect("writing to a string cannot fail");
+    id
 }
 
 /// Returns a random port in `range`, which must not be empty.

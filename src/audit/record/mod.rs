@@ -289,7 +289,7 @@ fn client_records(
     if let Some(RequestKey { key, fingerprint }) = client.key {
         record.key_hash = Some(cipher.key_hash(record.tenant.as_ref(), &key));
         // Keep an operation's own fingerprint, which is the one that the approver saw.
-        record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex::encode(fingerprint)));
+        record.fingerprint.get_or_insert_with(|| fingerprint_text(&fingerprint));
     }
     let receipt = receipt.map(|receipt| AuditRecord {
         tenant: record.tenant.clone(),
@@ -299,6 +299,13 @@ fn client_records(
         ..receipt
     });
     std::iter::once(record).chain(receipt)
+}
+
+/// Takes one allocation, because every node builds this for every request with a key.
+fn fingerprint_text(fingerprint: &[u8; 32]) -> String {
+    let mut digits = [0; 64];
+    hex::encode_to_slice(fingerprint, &mut digits).expect("each byte has two digits");
+    ["sha256:", str::from_utf8(&digits).expect("hex digits are ASCII")].concat()
 }
 
 /// Sets a record's retention class and deadline from policy.

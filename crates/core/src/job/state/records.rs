@@ -352,13 +352,14 @@ impl JobRecords {
     pub(crate) fn next_to_archive(&self, log_ms: u64) -> Option<(u64, RunId)> {
         let are_many = self.finished.len() + self.abandoned.len() > limits::recent_jobs();
         let next_of = |queue: &OrdSet<(u64, RunId)>, bytes| {
+            // This runs for every entry, and only the iterator allocates.
+            let &(until_ms, id) = queue.first()?;
+
             // A job that ended before jobs were archived has its whole retention ahead.
             let &(latest_ms, latest) = queue.iter_backwards().next()?;
             if latest_ms > log_ms.saturating_add(limits::RECENT_JOB_MS) {
                 return Some((0, latest));
             }
-
-            let &(until_ms, id) = queue.first()?;
             Some((if are_many || bytes > limits::MAX_RECENT_JOB_BYTES { 0 } else { until_ms }, id))
         };
         next_of(&self.finished, self.finished_bytes)
