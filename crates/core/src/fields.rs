@@ -1,5 +1,5 @@
 //! Checks of single fields, which the requests of all features share.
-use crate::{lease::command::Pool, limits, outcome::Refusal};
+use crate::{limits, outcome::Refusal};
 use alloc::{
     collections::BTreeMap,
     format,
@@ -47,8 +47,12 @@ pub(crate) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
 }
 
 /// Checks a write set together with its pool, which is empty if the request has none.
-pub(crate) fn check_entries(write_set: &[WriteSetEntry], pool: &Pool) -> Result<(), Refusal> {
-    if let Some(count) = pool.explicit_count() {
+pub(crate) fn check_entries(
+    write_set: &[WriteSetEntry],
+    pool: &[WriteSetEntry],
+    pool_count: Option<u32>,
+) -> Result<(), Refusal> {
+    if let Some(count) = pool_count {
         check_count("pool", pool.len(), 1..=MAX_POOL)?;
         check_range("pool_count", count.into(), &(1..=pool.len() as u64))?;
     }
@@ -56,9 +60,9 @@ pub(crate) fn check_entries(write_set: &[WriteSetEntry], pool: &Pool) -> Result<
         return check_write_set(write_set);
     }
     // The chosen members join the write set.
-    check_count("write_set", write_set.len(), 0..=MAX_WRITE_SET - pool.count())?;
+    check_count("write_set", write_set.len(), 0..=MAX_WRITE_SET - pool_count.unwrap_or(1) as usize)?;
     check_count("pool", pool.len(), 1..=MAX_POOL)?;
-    let entries = || write_set.iter().chain(pool.iter());
+    let entries = || write_set.iter().chain(pool);
     entries().try_for_each(|entry| check_breadth(&entry.scope, entry.mode))?;
 
     let scopes: Vec<_> = entries().map(|entry| &entry.scope).collect();

@@ -493,7 +493,7 @@ impl From<Refusal> for Problem {
             }
             Reason::Frozen { .. } => problem.field = Some("grant".to_owned()),
             Reason::OutcomeUnknown | Reason::BlockedByUnknown { .. } => {
-                problem.state = Some(OperationState::Unknown)
+                problem.state = Some(OperationState::Unknown);
             }
             Reason::Unauthenticated(_)
             | Reason::InvalidPrecondition { .. }

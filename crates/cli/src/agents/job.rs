@@ -185,26 +185,28 @@ pub(crate) async fn run(
             client.resolve_step(id, &resolution).await?;
             show(how, &client.job(id).await?)
         }
-        JobCommand::Cancel { job } => {
-            // Reading it first keeps the ID of an ordinary run from ending that run.
-            let found = latest(&client, &job).await?;
-            let (id, reason) = (found.id, Reason::shortened("canceled"));
-            if matches!(found.state, JobState::Expired | JobState::Paused) {
-                client.api().revoke_run(id, reason, None).await?;
-            } else if found.state != JobState::Canceled {
-                client.api().end_run(id, reason, None).await?;
-            }
-
-            let ended = client.job(id).await?;
-            if ended.body.state == JobState::Finished {
-                return Err(rejection(
-                    ErrorCode::AssignmentFinished,
-                    format!("the job `{job}` has already finished, and was not canceled"),
-                ));
-            }
-            show(how, &ended)
-        }
+        JobCommand::Cancel { job } => cancel(&client, &job, how).await,
     }
+}
+
+async fn cancel(client: &Client, job: &Reason, how: Output) -> Result<ExitCode, Failure> {
+    // Reading it first keeps the ID of an ordinary run from ending that run.
+    let found = latest(client, job).await?;
+    let (id, reason) = (found.id, Reason::shortened("canceled"));
+    if matches!(found.state, JobState::Expired | JobState::Paused) {
+        client.api().revoke_run(id, reason, None).await?;
+    } else if found.state != JobState::Canceled {
+        client.api().end_run(id, reason, None).await?;
+    }
+
+    let ended = client.job(id).await?;
+    if ended.body.state == JobState::Finished {
+        return Err(rejection(
+            ErrorCode::AssignmentFinished,
+            format!("the job `{job}` has already finished, and was not canceled"),
+        ));
+    }
+    show(how, &ended)
 }
 
 async fn latest(client: &Client, job: &Reason) -> Result<AssignedJob, Failure> {

@@ -25,7 +25,8 @@ impl State {
     pub fn read_latest_writes(&self, subject: &Subject) -> Result<Option<Tenant>, Refusal> {
         subject.require_permission(Permission::ReadTenant)?;
         let is_confined = subject.run.is_some() || subject.is_worker();
-        Ok(Some(subject.tenant()?.clone()).filter(|_| !is_confined))
+        let tenant = subject.tenant()?;
+        Ok((!is_confined).then(|| tenant.clone()))
     }
 
     /// Authorizes a list of gateway replicas. Returns their tenant, and whether their rejections may be shown.

@@ -80,7 +80,7 @@ impl RequestKind {
                         "a break-glass request cannot choose; put one member in `write_set`",
                     ));
                 }
-                check_entries(write_set, &attributes.pool)
+                check_entries(write_set, &attributes.pool, attributes.pool.explicit_count())
             }
             Self::RenewMany { leases } => check_renewals(leases),
             Self::CreateToken { role: ringfence_protocol::api::TokenRole::Operator, .. } => Err(invalid(

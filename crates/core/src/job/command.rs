@@ -347,7 +347,7 @@ impl NewJob {
                 "expected a token's name without its role, such as `worker-1` or `worker-*`",
             ));
         }
-        check_entries(&self.write_set, &self.pool)?;
+        check_entries(&self.write_set, &self.pool, self.pool.explicit_count())?;
         let Some(allow) = &self.allow else { return Ok(()) };
         check_allow(allow)?;
         let mut entries = self.write_set.iter().chain(self.pool.iter());

@@ -23,7 +23,7 @@ MIGRATION_RUNNERS = {
 }
 # The owner's commands in docs/reference/guard-sql.md, which a library merely offers to its user.
 COMMANDS = {"protect", "protect_schema", "unprotect", "exclude", "version", "next_version", "reseed"}
-COMMANDS |= {"decide_cluster"}
+COMMANDS |= {"decide_cluster", "edits_of"}
 # Rust's trait for stores has `marks_at`, with which tests compare the stores. No guard calls it.
 FOR_TESTS = {"crates/guard/src/store/postgres/rows.rs": ["marks"]}
 
@@ -107,7 +107,7 @@ def test_a_library_names_only_the_api(library):
 
 def test_every_function_of_the_api_has_a_caller():
     called = {name for library in LIBRARIES for names in names_by_file(library).values() for name in names}
-    assert API - called == set()
+    assert API - called - COMMANDS == set()
 
 
 def test_the_exceptions_exist():

@@ -140,7 +140,7 @@ pub(crate) async fn run_with_lease(
         && let Err(failure @ Failure::Call(error)) = &outcome
         && error.code() == Some(ErrorCode::WriteSetConflict)
     {
-        let _ = failure.report(RetryMode::AsTyped);
+        let _usual_code = failure.report(RetryMode::AsTyped);
         return Ok(ExitCode::from(code));
     }
     outcome

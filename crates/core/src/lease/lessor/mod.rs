@@ -61,7 +61,7 @@ use crate::{
 use alloc::{sync::Arc, vec::Vec};
 use index::{
     ended_leases::{EndedLeases, EvictionClass},
-    pool_waiters::PoolWaiters,
+    pool_waiters::{PoolWaiters, ReservedMembers},
     presence::PresenceTable,
     wait_queue::Seq,
 };
@@ -69,7 +69,6 @@ use rechecks::{Backlog, Rechecks};
 use records::{
     DelayRecord, LeaseExtras, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord, ceiling_ms,
 };
-use reserved_members::ReservedMembers;
 use ringfence_protocol::{
     Fence, LeaseId, OperationId, Reason, RunId, Tenant,
     api::{Previous, WriteSetEntry},

@@ -8,24 +8,12 @@
 use super::{
     Lessor,
     blockers::{Blocker, BlockerKind, LeaseRequestRef},
-    index::{
-        pool_waiters::{MemberQueue, PoolWaiters},
-        wait_queue::Seq,
-    },
+    index::{pool_waiters::MemberQueue, wait_queue::Seq},
     rechecks::Rechecks,
     records::WaiterRecord,
 };
-use crate::collections::OrdMap;
-use alloc::{collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
+use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use ringfence_protocol::{LeaseId, Mode, RunId, Scope, Tenant, api::WriteSetEntry};
-use serde::{Deserialize, Serialize};
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReservedMembers {
-    /// No list is empty.
-    by_waiter: OrdMap<LeaseId, Arc<[WriteSetEntry]>>,
-    by_member: PoolWaiters,
-}
 
 /// One waiter's reservation of one member.
 pub(super) struct ReservedMember<'a> {

@@ -1,10 +1,14 @@
 //! The lessor's stored tables, for `format/`, which decides their order and their tags.
 use super::{
     Lessor,
-    index::{ended_leases::EndedLeases, pool_waiters::PoolWaiters, presence::PresenceTable, wait_queue::Seq},
+    index::{
+        ended_leases::EndedLeases,
+        pool_waiters::{PoolWaiters, ReservedMembers},
+        presence::PresenceTable,
+        wait_queue::Seq,
+    },
     rechecks::Backlog,
     records::{DelayRecord, LeaseRecord, RunRecord, TenantRecord, WaitRecord, WaiterRecord},
-    reserved_members::ReservedMembers,
 };
 use crate::{
     collections::{OrdMap, OrdSet},

@@ -4,6 +4,7 @@
 //! keeps no other request away from that member. A second one has the members that are reserved.
 use super::wait_queue::Seq;
 use crate::collections::{OrdMap, scope_map::ScopeMap};
+use alloc::sync::Arc;
 use ringfence_protocol::{LeaseId, Scope, Tenant, api::WriteSetEntry};
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,14 @@ pub(crate) type MemberQueue = OrdMap<Seq, LeaseId>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PoolWaiters(OrdMap<Tenant, ScopeMap<MemberQueue>>);
+
+/// The members that waiters for several have reserved.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReservedMembers {
+    /// No list is empty.
+    pub(crate) by_waiter: OrdMap<LeaseId, Arc<[WriteSetEntry]>>,
+    pub(crate) by_member: PoolWaiters,
+}
 
 impl PoolWaiters {
     pub(crate) const fn is_empty(&self) -> bool {
