@@ -40,6 +40,15 @@ impl Jobs {
         self.history(id).is_some_and(|history| history.is_stopped() && !history.is_half_done())
     }
 
+    /// Lets a stopped job choose from its pool again, because a broken member may be what stopped it. A write or a step's
+    /// stored result can depend on the members, so a job with either keeps them.
+    fn drop_unused_members(&mut self, id: RunId) {
+        let has_result = |history: &History| history.entries.values().any(|entry| entry.view.is_finished);
+        if self.has_stopped_unwritten(id) && !self.history(id).is_some_and(has_result) {
+            self.update(id, |record| (record.member, record.further_members) = (None, Vec::new()));
+        }
+    }
+
     pub(super) fn check_not_stopped(&self, id: RunId) -> Result<(), Refusal> {
         match self.history(id).and_then(|history| history.attempt_limit.as_ref()) {
             Some(limit) if limit.is_reached() => Err(Refusal::Job(id, JobRefusal::Stopped(limit.max))),
@@ -70,6 +79,7 @@ impl State {
         if self.jobs.is_stopped(id) {
             // A job that is ready would be continued by its queue.
             self.jobs.end_wait(id);
+            self.jobs.drop_unused_members(id);
             self.emit_job_change(id, JobChange::Stopped, apply);
         }
     }

@@ -124,3 +124,21 @@ def test_doctor_names_the_key_of_a_canceled_jobs_unknown_write(cluster, team):
 
     cli(team, "job", "cancel", "charge")
     wait_until("doctor names the key", lambda: key in cluster.cli("doctor", check=False).stdout)
+
+
+@pytest.mark.parametrize("has_result", [False, True])
+def test_a_stopped_job_leaves_a_broken_member_unless_a_step_may_depend_on_it(team, own_client, has_result):
+    pool = ringfence.SomeOf(2, "gpu/0", "gpu/1", "gpu/2")
+    job = own_client.assign_job("train", pool, max_attempts=1)
+    with pytest.raises(RuntimeError), own_client.take(job) as attempt:
+        if has_result:
+            attempt.step("plan", lambda: attempt.chosen, rerunnable=True)
+        raise RuntimeError("gpu/1 is broken")
+
+    team.set_rules({"scope": "gpu/1", "lease": "forbidden"})
+    if has_result:
+        with pytest.raises(ringfence.InvalidRequest, match="gpu/1"):
+            own_client.continue_job(job)
+    else:
+        with own_client.take(own_client.continue_job(job)) as attempt:
+            assert list(attempt.members) == ["gpu/0", "gpu/2"]
