@@ -83,7 +83,7 @@ export function ResolveDialog({ operation, isUnknown, onClose }) {
         <span><strong>${label}</strong> <span class="muted">${meaning}</span></span>
       </label>`,
       )}
-      <p class="hint">The decision is final, and the writes that wait for it proceed.</p>
+      <p class="hint">The decision is final${operation.is_settled ? "" : ", and the writes that wait for it proceed"}.</p>
     </fieldset>
     <div class="field">
       <label for="evidence">Evidence</label>

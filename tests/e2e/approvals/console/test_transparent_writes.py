@@ -282,7 +282,7 @@ def test_a_write_to_an_unreachable_upstream_is_a_rejection(open_console, start, 
     assert put(agent).is_server_error
     detail = listed(agent, "rejected")["detail"]
     page = open_console(PAGE, "auditor")
-    expect(entry(page, "Rejected")).to_contain_text(detail)
+    expect(entry(page, "Rejected")).to_contain_text(detail.replace("`", ""))
     expect(page.get_by_role("list", name="Explanations")).to_contain_text(
         f"Write rejected ({ROUTE}): {detail}"
     )
