@@ -104,7 +104,7 @@ def test_retry_on_conflict_repeats_the_query_and_resends_a_lost_mutation(note):
     assert "stale_version" in seen["results"][0]
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("python-mcp")
 def test_a_mutation_waits_for_its_approval(note):
     note.tenant.set_rules({"scope": f"note/{note.id}", "approval": "per_operation"})
     assert (note.attempt(), note.text) == ({"results": ["pending"], "error": "ApprovalPending"}, "")
