@@ -29,7 +29,7 @@ pub(crate) enum Availability {
 }
 
 impl LeaseRequestRef<'_> {
-    /// A request that lacks members skips the rest too, so that it reserves none in vain.
+    /// A request that lacks members skips the rest too, or it would reserve members that it cannot use.
     fn skips(self, member: &WriteSetEntry) -> bool {
         self.lacks_members() || self.skipped.binary_search(&member.scope).is_ok()
     }
