@@ -8,6 +8,7 @@ import { NodeStreamableHTTPServerTransport, toNodeHandler } from "@modelcontextp
 import { McpServer, createMcpHandler } from "@modelcontextprotocol/server";
 import { mcp } from "ringfence/json-rpc";
 import { z } from "zod";
+import { until } from "../../support/wait.js";
 import { READER, openNotes } from "../support/endpoints.js";
 import { EXPRESS, FASTIFY, FRAMEWORKS, HONO } from "../support/frameworks.js";
 import { APPEND } from "../support/notes.js";
@@ -150,9 +151,11 @@ export default function mcpServers() {
       () => undefined,
       async (_request, context) => {
         void context.mcpReq.send({ method: "ping" }).catch(() => undefined);
-        await service.text();
-        // Only the guard's deadline can end this call.
-        timers.mock.calls.findLast(({ arguments: [, ms] }) => ms === 30_000).arguments[0]();
+        // Only the guard's deadline can end this call. It starts when the server sends the ping.
+        const deadline = await until("the deadline has started", () =>
+          timers.mock.calls.find(({ stack }) => stack.stack.includes("withDeadline")),
+        );
+        deadline.arguments[0]();
         await new Promise(() => {});
       },
       { times: 1 },
