@@ -1,7 +1,7 @@
 import { AssignmentError, ConfigurationError, Gone } from "./common/errors.js";
 import { type PooledScopes, rejectUnknown } from "./common/options.js";
 import { now } from "./common/time.js";
-import type { AssignedJob, RunInfo } from "./common/types.js";
+import type { JobDetails, RunInfo } from "./common/types.js";
 import { assignJob, type AssignJobOptions, checkId, take, type TakeOptions } from "./job/jobs.js";
 import { cancel, type CancelOptions, FailedTakes } from "./job/cancel.js";
 import { continueJob, type JobWaitOptions, waitUntilReady } from "./job/readiness.js";
@@ -113,7 +113,7 @@ export class Client extends Api {
    * after `waitMs`, and an `AssignmentError` if the job has finished or was canceled, or has paused or expired without a
    * request.
    */
-  waitUntilReady(jobId: string, options: JobWaitOptions = {}): Promise<AssignedJob> {
+  waitUntilReady(jobId: string, options: JobWaitOptions = {}): Promise<JobDetails> {
     return waitUntilReady(this, jobId, options);
   }
 

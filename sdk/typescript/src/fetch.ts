@@ -6,7 +6,8 @@ import { observers } from "./job/observer.js";
 import { checkNotRefused } from "./job/refusals.js";
 import { checkStepRun, noteRequest, runningStep } from "./job/step.js";
 import { WriteKeys } from "./keys/writes.js";
-import { Lease } from "./lease.js";
+import type { Lease } from "./lease.js";
+import { isLease } from "./lease/brand.js";
 import { Attempt } from "./once/attempt.js";
 import { warnIfBlockedByCaller } from "./once/nesting.js";
 import {
@@ -99,12 +100,12 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * it changes a column that the other writer has changed. To overwrite that, set `If-Match` to the new read's ETag. A write
  * with its own `Ringfence-Read-Position`, `If-Match` or `If-None-Match` gets no remembered position.
  *
- * The run's own writes conflict too once several tasks may have a copy of a resource: after a write has followed two reads
+ * The run's own writes conflict too once several tasks may have read a resource: after a write has followed two reads
  * of it, or has overlapped a read or a write. A loop that polls between its saves avoids that with `retryOnConflict`.
  *
  * The order of requests does not show several tasks if they build on the same read or on lists, and their writes do not
- * overlap. Neither does it if a helper awaits something else before it sends a request, or if a task saves one copy
- * twice that it has read in an earlier step. Use `retryOnConflict` there, or give each task its own `rereads`.
+ * overlap. Neither does it if a helper awaits something else before it sends a request, or if a task saves twice
+ * what it has read in an earlier step. Use `retryOnConflict` there, or give each task its own `rereads`.
  *
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
@@ -141,7 +142,7 @@ export function guardFetch(
   const lease = holder instanceof Attempt ? holder.lease : holder;
   // A plain object can stand in for a lease or a run.
   const keys = lease.run?.keys ?? new WriteKeys();
-  const worker = holder instanceof Lease ? holder.worker : undefined;
+  const worker = isLease(holder) ? holder.worker : undefined;
   const reads = readsOf(lease.run ?? lease);
   const rereader = rereads === undefined ? undefined : rereaderOf(reads.writers, rereads);
   const adapterOf = (current?: Try, positions?: WritePositions): Adapter => ({
@@ -156,7 +157,7 @@ export function guardFetch(
       const attempt = holder instanceof Attempt ? holder : worker?.runOnceAttempt;
       positions?.prepare(request);
       const exchange = () =>
-        send(fetch, request, attempt?.rejections, positions, lease instanceof Lease ? lease : undefined);
+        send(fetch, request, attempt?.rejections, positions, isLease(lease) ? lease : undefined);
       if (!current) return exchange();
       return current.exchange(request, () => {
         request.init.headers.set("Ringfence-Grant", lease.grant);
@@ -176,7 +177,7 @@ export function guardFetch(
       init?.headers ?? (isRequest(input) ? input.headers : {}),
       read === true || isQuery,
     );
-    const [first, began] = [isRequest(input) ? input.url : String(input), reads.copies.tick()];
+    const [first, began] = [isRequest(input) ? input.url : String(input), reads.order.tick()];
     const reader = current ? {} : reads.beginRead({ ...callerOf(), isQuery });
     return fetchEachHop(fetch, input, { ...init, headers }, (url, response, isLast) => {
       observers.getStore()?.onResponse(method, isLast ? first : url, response, false);
@@ -276,7 +277,7 @@ export function gatewayFetch(source: Run | Lease | Fetch, options: GatewayOption
     );
   const gateway = new URL(base).origin;
   const [holder, current] = holderOf(source);
-  const [run, lease] = holder instanceof Lease ? [holder.run, holder] : [holder];
+  const [run, lease] = isLease(holder) ? [holder.run, holder] : [holder];
   const { keys = new WriteKeys(), worker } = run;
   const adapter: Adapter = {
     isGateway: true,
@@ -420,7 +421,7 @@ async function releasing(
 /** Avoids `headers()`, which counts as a write even for a preview. */
 function headersOf(source: Lease | Attempt): Record<string, string> {
   if (source instanceof Attempt) return source.peekHeaders();
-  return source instanceof Lease ? { "Ringfence-Grant": source.grant } : (source as Lease).headers();
+  return isLease(source) ? { "Ringfence-Grant": source.grant } : (source as Lease).headers();
 }
 
 function withKey(

@@ -6,6 +6,7 @@ import { fetchOfTry } from "./fetch.js";
 import type { History } from "./job/history.js";
 import { unrecordedWrite } from "./job/refusals.js";
 import type { Worker } from "./job/worker.js";
+import { LEASE } from "./lease/brand.js";
 import type { Holder } from "./lease/holder.js";
 import type { LeaseState } from "./lease/state.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
@@ -38,6 +39,8 @@ export class Lease {
   readonly #holder: Holder;
   readonly #state: LeaseState;
   #released?: Promise<string>;
+  /** @internal */
+  readonly [LEASE] = true;
 
   /** @internal */
   constructor(run: Run, holder: Holder, state: LeaseState, info: LeaseInfo) {

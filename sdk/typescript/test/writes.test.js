@@ -8,7 +8,7 @@ import { lookUp } from "../dist/job/lookup.js";
 import { MAX_OPEN, WriteKeys } from "../dist/keys/writes.js";
 import { isGraphqlRead } from "../dist/request/graphql.js";
 import { mcpReads } from "../dist/request/json-rpc.js";
-import { markUnsent } from "../dist/request/evidence.js";
+import { flagUnsent } from "../dist/request/evidence.js";
 import { keyOf, prepare } from "../dist/request/prepare.js";
 import { CODES } from "../dist/request/proof-table.js";
 import { verdictOf } from "../dist/request/verdict.js";
@@ -82,7 +82,7 @@ describeVectors("the keys", "write-keys", async ({ method = "POST", limit, write
     keys.noteLease(lease);
     const sending = keys.send({ lease: by_run ? undefined : { id: lease } }, request, async () => {
       if (gets === "lost") throw new Error("lost");
-      if (gets === "unsent") throw markUnsent(new Error("unsent"));
+      if (gets === "unsent") throw flagUnsent(new Error("unsent"));
       return responseFrom(
         typeof gets === "number" ? { status: gets } : { status: 409, body: { error: gets } },
       );

@@ -16,7 +16,7 @@ export class RingfenceError extends Error {
   readonly code: string;
   /** The cluster's response, if there was one. */
   declare readonly problem?: Problem;
-  /** Whether the request, or an earlier attempt of it, may have taken effect. */
+  /** Whether the request, or an earlier send of it, may have taken effect. */
   readonly inDoubt: boolean = false;
   /** The idempotency key under which a retry is safe. */
   declare readonly key?: string;
@@ -132,7 +132,7 @@ export class AlreadyWritten extends RingfenceError {
 function createdIn(headers: Headers | undefined): string[] {
   try {
     const names: unknown = JSON.parse(headers?.get("Ringfence-Created") ?? "[]");
-    // A final `*` marks a list that lacks some.
+    // A final `*` ends a list that lacks some.
     return Array.isArray(names) ? names.map(String).filter((name) => name !== "*") : [];
   } catch {
     return [];

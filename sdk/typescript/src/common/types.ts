@@ -84,7 +84,7 @@ export interface LeaseInfo extends Extensible {
 }
 
 /** A job with its attempts and its history. */
-export interface AssignedJob extends Extensible {
+export interface JobDetails extends Extensible {
   id: string;
   job: string;
   state: "waiting" | "reserved" | "taken" | "finished" | "canceled" | "expired";

@@ -15,7 +15,7 @@ import { checkDatabase } from "./database/setup.js";
 import { callAlone } from "./database/transactions.js";
 import { Accounts } from "./route/accounts.js";
 import { Lookups } from "./route/lookup.js";
-import { markRequests } from "./route/request-marks.js";
+import { tagRequests } from "./route/request-marks.js";
 import { UndeclaredRoutes } from "./route/undeclared.js";
 import { Engine } from "./write/engine.js";
 import type { Settings } from "./write/execution.js";
@@ -28,7 +28,7 @@ const MAX_EVICTION_INTERVAL_MS = 600_000;
 /**
  * Rejects stale, out-of-scope and unapproved writes, and replays retries.
  *
- * The guard marks an agent's statements in `pg`, so that they cannot change a protected row outside a guarded write. It
+ * The guard tags an agent's statements in `pg`, so that they cannot change a protected row outside a guarded write. It
  * follows the request's asynchronous context, and misses a statement of another driver or of a worker thread.
  *
  * A queue or a batch loader that requests share runs a task in the context of another. An agent's change can then pass,
@@ -65,7 +65,7 @@ export class Guard {
   readonly #settings: Settings;
   readonly #stop = new AbortController();
   #evicting: Promise<void> | undefined;
-  #stopMarking: (() => void) | undefined;
+  #stopTagging: (() => void) | undefined;
 
   private constructor(
     options: GuardOptions,
@@ -97,7 +97,7 @@ export class Guard {
     const guard = new Guard(options, defaultIsolation);
     await guard.lookups.readId(options.pool);
     await (options.agent ? guard.link.connectInBackground() : guard.link.connect());
-    guard.#stopMarking = markRequests(guard.undeclared, options.pool);
+    guard.#stopTagging = tagRequests(guard.undeclared, options.pool);
     guard.#evicting = guard.#evictPeriodically();
     return guard;
   }
@@ -255,7 +255,7 @@ export class Guard {
   /** Stops the background tasks. Unsent receipts stay in the outbox. Close the pool afterwards. */
   async close(): Promise<void> {
     this.#stop.abort();
-    this.#stopMarking?.();
+    this.#stopTagging?.();
     await this.link.close();
     await this.#evicting;
   }

@@ -1,6 +1,6 @@
 /** The advice and the warnings that a worker gives about its job. */
 import { isError, warn } from "../common/errors.js";
-import type { AssignedJob, HistoryEntry } from "../common/types.js";
+import type { JobDetails, HistoryEntry } from "../common/types.js";
 import type { HistoryUpdate } from "./events.js";
 
 export function resolveCommand(job: string, step: string | HistoryEntry, outcome: string): string {
@@ -33,7 +33,7 @@ export function addAdvice<T>(error: T, advice: string): T {
   return error;
 }
 
-export type JobRecord = Pick<AssignedJob, "id" | "job" | "history" | "may_be_incomplete">;
+export type JobRecord = Pick<JobDetails, "id" | "job" | "history" | "may_be_incomplete">;
 
 /** Reports what an attempt with steps cannot have taken into account. */
 export function warnAboutSteps({ id, job, history, may_be_incomplete }: JobRecord, attempt: number): void {

@@ -1,7 +1,7 @@
 /** Canceling a job through one of its IDs. */
 import type { Client } from "../client.js";
 import { AssignmentPaused, hasCode, warn } from "../common/errors.js";
-import type { AssignedJob, RunInfo } from "../common/types.js";
+import type { JobDetails, RunInfo } from "../common/types.js";
 import type { CallOptions } from "../transport/session.js";
 
 const MAX_FAILED_TAKES = 10_000;
@@ -47,7 +47,7 @@ function isLate(client: Client, jobId: string, options: CallOptions): Promise<bo
   );
 }
 
-function hasContinued(job: AssignedJob, jobId: string): boolean {
+function hasContinued(job: JobDetails, jobId: string): boolean {
   return job.id.toUpperCase() !== jobId.toUpperCase() || Boolean(job.continued_by);
 }
 

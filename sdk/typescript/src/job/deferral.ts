@@ -1,6 +1,6 @@
 /** Saves a request for each new step, by sending its `begin` with its next event. */
 import { StepError } from "../common/errors.js";
-import type { AssignedJob, HistoryEntry } from "../common/types.js";
+import type { JobDetails, HistoryEntry } from "../common/types.js";
 import type { Begin } from "./events.js";
 
 const MAX_NAME_BYTES = 256;
@@ -16,7 +16,7 @@ export class DeferredBegins {
   #mayDefer = true;
 
   /** Takes note of the history. It is empty in the first attempt, and a later one reads it first. */
-  observe({ history, attempts, attention }: AssignedJob): void {
+  observe({ history, attempts, attention }: JobDetails): void {
     for (const { name } of history) this.#knownNames.add(name);
     if (
       attention ||

@@ -16,7 +16,7 @@ export interface Begin {
   undoes?: string;
   rerunnable?: boolean;
   tool?: NonNullable<HistoryEntry["tool"]>;
-  /** The pairs of marks between which a tool call's conversation has read. */
+  /** The pairs of history positions between which a tool call's conversation has read. */
   reads?: [from: number, to: number][];
   unguarded?: boolean;
 }

@@ -1,5 +1,5 @@
 /** The history as data and as text, for an agent that plans afresh. */
-import type { AssignedJob, HistoryEntry, HistoryOutcome } from "../common/types.js";
+import type { JobDetails, HistoryEntry, HistoryOutcome } from "../common/types.js";
 import type { Recorder } from "./recorder.js";
 import { storedResponses } from "./responses.js";
 
@@ -31,7 +31,7 @@ export interface History {
   toString(): string;
 }
 
-export async function historyOf(recorder: Recorder, job: AssignedJob): Promise<History> {
+export async function historyOf(recorder: Recorder, job: JobDetails): Promise<History> {
   const entries = job.history.filter(({ target }) => target);
   const done = entries.filter(({ outcome, guard, operation }) => outcome === "done" && (guard ?? operation));
   const responses = await storedResponses(recorder, done.slice(-MAX_RESPONSES));

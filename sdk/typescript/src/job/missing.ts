@@ -1,6 +1,6 @@
 import { debugJob } from "../common/log.js";
 import type { HistoryEntry } from "../common/types.js";
-import { hasMark, SELECTS } from "../request/route.js";
+import { hasFlag, SELECTS } from "../request/route.js";
 import type { Recorder } from "./recorder.js";
 
 /** The named, resumed writes that no lookup has found. An undeclared route can hide one, so its repeat keeps its key. */
@@ -43,6 +43,6 @@ function isUnwritten({ outcome }: HistoryEntry): boolean {
 /** A status can mean a spent key. */
 function isMissing(entry: HistoryEntry): boolean {
   const isResumed = !!entry.name && !(entry.called_in || entry.operation || entry.resolution);
-  const isOutOfReach = entry.outcome === "unknown" && hasMark(entry.route, SELECTS);
+  const isOutOfReach = entry.outcome === "unknown" && hasFlag(entry.route, SELECTS);
   return isResumed && (isUnwritten(entry) || isOutOfReach) && !entry.status;
 }

@@ -11,7 +11,7 @@ import {
 } from "../common/errors.js";
 import { rejectUnknown } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
-import type { AssignedJob } from "../common/types.js";
+import type { JobDetails } from "../common/types.js";
 import { checkId } from "./jobs.js";
 import { reserve } from "./reservation.js";
 
@@ -26,7 +26,7 @@ export interface JobWaitOptions {
   signal?: AbortSignal;
 }
 
-export function throwIfNeverReady({ id, job, state, is_paused, is_stopped, waits_for }: AssignedJob): void {
+export function throwIfNeverReady({ id, job, state, is_paused, is_stopped, waits_for }: JobDetails): void {
   if (state === "finished") throw new AssignmentFinished("assignment_finished", `job "${job}" has finished`);
   if (state === "canceled") throw new AssignmentCanceled("assignment_expired", `job "${job}" was canceled`);
   if (is_stopped)
@@ -46,7 +46,7 @@ export async function waitUntilReady(
   client: Client,
   jobId: string,
   { waitMs = Infinity, signal, ...rest }: JobWaitOptions,
-): Promise<AssignedJob> {
+): Promise<JobDetails> {
   rejectUnknown(rest);
   const deadline = now() + checkDuration("waitMs", waitMs);
   // Only the first read gives up early, so a wrong address fails, and a later outage does not end the wait.

@@ -9,10 +9,10 @@ import {
 } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
 import { now, sleep } from "../common/time.js";
-import type { AssignedJob, HistoryEntry } from "../common/types.js";
+import type { JobDetails, HistoryEntry } from "../common/types.js";
 import type { TakenLease } from "../lease.js";
 import { isRunOver } from "../lease/keeper.js";
-import { hasMark, type Route, UNGUARDED } from "../request/route.js";
+import { hasFlag, type Route, UNGUARDED } from "../request/route.js";
 import { addAdvice, type JobRecord, resolveCommand } from "./advice.js";
 import { DeferredBegins } from "./deferral.js";
 import type { Begin, Finding, HistoryEvent, HistoryUpdate } from "./events.js";
@@ -53,8 +53,8 @@ export class Recorder {
     this.routing = new Routing(lease, declared, fetch);
   }
 
-  async job(): Promise<AssignedJob> {
-    const job = await this.#call<AssignedJob>("GET", "");
+  async job(): Promise<JobDetails> {
+    const job = await this.#call<JobDetails>("GET", "");
     if (this.moves.isDeclared) for (const entry of job.history) this.moves.translateEntry(entry);
     this.begins.observe(job);
     this.known.isCurrent = false;
@@ -126,7 +126,7 @@ export class Recorder {
   }
 
   /** Compares the history with the records of the guarded services, reports the differences, and returns the result. */
-  async settle(): Promise<AssignedJob> {
+  async settle(): Promise<JobDetails> {
     const job = await this.#jobAfterReports();
     return (await this.#reportDifferences(job.history)) ? this.job() : job;
   }
@@ -150,7 +150,7 @@ export class Recorder {
     if (job.has_ended_run) this.lease.run.noteEnded();
   }
 
-  /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */
+  /** Returns the route of a write to a guard, or throws if an earlier send may be in another database. */
   async checkedRoute(target: string, access: Access, earlier?: HistoryEntry): Promise<Route | undefined> {
     const route = await this.routing.routeOf(target, access);
     if (earlier?.target !== target || !mayBeWritten(earlier)) return route;
@@ -198,7 +198,7 @@ export class Recorder {
     }
   }
 
-  /** `rejection` is the response to a later copy, which can have the headers of a success that was not stored. */
+  /** `rejection` is the response to a resend, which can have the headers of a success that was not stored. */
   async alreadyWritten(entry: HistoryEntry, rejection?: Response): Promise<Error> {
     if (entry.outcome === "failed") return this.unknown(entry);
     const { name, key, number, target } = entry;
@@ -241,7 +241,7 @@ export class Recorder {
     return hasChanged;
   }
 
-  async #jobAfterReports(only?: number): Promise<AssignedJob> {
+  async #jobAfterReports(only?: number): Promise<JobDetails> {
     const deadline = now() + REPORT_WAIT_MS;
     for (;;) {
       const job = await this.job();
@@ -304,7 +304,7 @@ function differenceOf(
   const state = records.get(key)?.state;
   if (state === "succeeded") return outcome === "done" ? undefined : "done";
   // An unguarded route keeps no records, so a missing one shows no loss, even if it has a guard by now.
-  if (outcome === "done") return guard || (fenced && !hasMark(route, UNGUARDED)) ? "lost" : undefined;
+  if (outcome === "done") return guard || (fenced && !hasFlag(route, UNGUARDED)) ? "lost" : undefined;
   if (outcome !== "unknown") return undefined;
   if (state === "failed") return "spent";
   return !state && fenced ? "absent" : undefined;

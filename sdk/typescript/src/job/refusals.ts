@@ -2,7 +2,7 @@
 import { randomUUID } from "node:crypto";
 import { Forbidden, fromProblem, StepError } from "../common/errors.js";
 import type { Problem } from "../common/types.js";
-import { markUnsent, problemOf } from "../request/evidence.js";
+import { flagUnsent, problemOf } from "../request/evidence.js";
 import { isWrite, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 
@@ -44,7 +44,7 @@ export async function checkNotRefused(
   const problem = await problemOf(response);
   if (problem.field === "step" || problem.field === "write_set") {
     const error = fromProblem(problem as Problem);
-    throw markUnsent(error instanceof StepError ? (refusal ?? error) : error);
+    throw flagUnsent(error instanceof StepError ? (refusal ?? error) : error);
   }
 
   // A preset's format has no `field`, so the cause could also be a policy.
@@ -54,5 +54,5 @@ export async function checkNotRefused(
     "forbidden",
     `the gateway rejected ${labelOf(request)}: ${await response.text()}`,
   );
-  throw markUnsent(refusal ? new StepError(refusal.code, refusal.message, { cause }) : cause);
+  throw flagUnsent(refusal ? new StepError(refusal.code, refusal.message, { cause }) : cause);
 }

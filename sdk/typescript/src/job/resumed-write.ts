@@ -1,4 +1,4 @@
-import { type Evidence, evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
+import { type Evidence, evidenceOf, evidenceOfError, isSuccess, flagUnsent } from "../request/evidence.js";
 import { keyOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import { findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
@@ -13,7 +13,7 @@ export async function sendResumed(
 ): Promise<Response> {
   const key = keyOf(request)!;
   const throwUnsent = (error: unknown) => {
-    throw markUnsent(error);
+    throw flagUnsent(error);
   };
   const announce = (write?: Write) =>
     recorder.recordSettled({ send: { key, name: adapter.name, ...write } }).catch(throwUnsent);

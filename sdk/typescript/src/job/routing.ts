@@ -11,7 +11,7 @@ import {
   digested,
   digestsOf,
   GUARD,
-  hasMark,
+  hasFlag,
   identityOf,
   type Part,
   partsOf,
@@ -103,9 +103,9 @@ export class Routing {
     }
 
     // The worker may stop before it can probe for this request, so it keeps what is known of the database.
-    const wasProbed = [SELECTS, DATABASE].some((mark) => this.#probed(entry.route, mark).length > 0);
+    const wasProbed = [SELECTS, DATABASE].some((flag) => this.#probed(entry.route, flag).length > 0);
     const earlier = { headers: [], query: [], withheld: [], ...entry.route };
-    return { isAllowed, route: wasProbed && !hasMark(route, SELECTS) ? earlier : route };
+    return { isAllowed, route: wasProbed && !hasFlag(route, SELECTS) ? earlier : route };
   }
 
   async #mayResend(entry: HistoryEntry, access: Access, route: Route | undefined): Promise<boolean> {
@@ -220,7 +220,7 @@ export class Routing {
     // A copy has the records too, so the IDs come first.
     const [recorded, reached] = [databaseOf(entry.guard ?? undefined), databaseOf(result.guard)];
     if (recorded && reached) return recorded === reached;
-    if (reached && hasMark(entry.route, DATABASE)) return !this.#isOtherDatabase(entry, result);
+    if (reached && hasFlag(entry.route, DATABASE)) return !this.#isOtherDatabase(entry, result);
     return result.records.has(entry.key) || this.#isGuardOf(entry, result) || undefined;
   }
 
@@ -272,14 +272,14 @@ export class Routing {
     return !!database && !this.#isWithheld([DATABASE, database], route?.withheld);
   }
 
-  /** Returns the digests of a route that has this mark. A worker's declaration overrules any probe. */
-  #probed(route: Recorded, mark: string): string[] {
-    return this.hasProbes && hasMark(route, mark) ? digestsOf(this.lease.job, route) : [];
+  /** Returns the digests of a route that has this flag. A worker's declaration overrules any probe. */
+  #probed(route: Recorded, flag: string): string[] {
+    return this.hasProbes && hasFlag(route, flag) ? digestsOf(this.lease.job, route) : [];
   }
 
-  #hasProbed({ route }: HistoryEntry, mark: string, parts: Part[]): boolean {
+  #hasProbed({ route }: HistoryEntry, flag: string, parts: Part[]): boolean {
     const digests = parts.map((part) => String(digested(this.lease.job, part)));
-    return this.#probed(route, mark).every((digest) => digests.includes(digest));
+    return this.#probed(route, flag).every((digest) => digests.includes(digest));
   }
 
   #hasIdentityOf(entry: HistoryEntry, access: Access): boolean {

@@ -1,7 +1,7 @@
 /** Stores read positions with a step's result, so that its replay does not pass for a fresh read. */
 import type { HistoryEntry } from "../common/types.js";
 import type { ChangeEvent } from "../request/actions.js";
-import { type CopyEvent, StepCopies } from "../request/copies.js";
+import { type OrderEvent, StepOrder } from "../request/order.js";
 import { readsOf, type RunReads, type StepReads } from "../request/reads.js";
 import { type DirectReads, type Reader, type Saved, urlOf } from "../request/remembered.js";
 import { parseJson } from "../transport/wire.js";
@@ -20,7 +20,8 @@ interface Stored {
   steps?: string[];
   /** The URLs that the step has read after a write below them. */
   read_urls?: string[];
-  copies?: CopyEvent[];
+  /** The order of its reads and writes. Histories store it under this name. */
+  copies?: OrderEvent[];
   changes?: ChangeEvent[];
 }
 
@@ -54,7 +55,7 @@ export class JobReads {
     return this.#readers.get(step)!;
   }
 
-  /** Takes them from the history of earlier attempts, before a `begin` clears the mark. */
+  /** Takes them from the history of earlier attempts, before a `begin` clears the flag. */
   loadStaleSteps(): void {
     if (!this.#isLoaded) for (const entry of this.recorder.known.all()) this.noteEnd(entry);
     this.#isLoaded = true;
@@ -70,8 +71,8 @@ export class JobReads {
     return {
       reader: this.#readerOf(step),
       redoneFor,
-      renewed: new Map(),
-      copies: new StepCopies(),
+      refreshed: new Map(),
+      order: new StepOrder(),
       readUrls: [],
       changes: [],
       drafts: () => [...this.#drafts].flatMap(([name, saved]) => (name === step ? [] : [saved])),
@@ -87,28 +88,28 @@ export class JobReads {
   /** Returns as many of a result's positions as fit. A result without any counts as stale. */
   stored(result: string, step: StepReads | undefined): string | undefined {
     if (!step) return undefined;
-    const copies = orNothing(step.copies.events.slice(-MAX_EVENTS));
+    const events = orNothing(step.order.events.slice(-MAX_EVENTS));
     const changes = orNothing(step.changes);
     const lists = orNothing(step.changes.filter(([kind]) => kind === "write"));
     const choices: Stored[] = [];
     if (EMPTY_RESULTS.includes(result)) {
-      // The step leaves no copy, but its write has outdated those of other steps.
-      const writes = orNothing(copies?.filter(([kind]) => kind !== "read") ?? []);
+      // The step leaves no read result, but its write has outdated those of other steps.
+      const writes = orNothing(events?.filter(([kind]) => kind !== "read") ?? []);
       if (writes ?? changes) choices.push({ copies: writes, changes }, { copies: writes, changes: lists });
     } else {
       const { remembered, actions } = this.#run;
-      const steps = step.renewed.size > 0 ? [...this.#stale.keys()] : undefined;
+      const steps = step.refreshed.size > 0 ? [...this.#stale.keys()] : undefined;
       const read_urls = orNothing(step.readUrls.filter((url) => !actions.isOutdated(url)));
       const reads = remembered.save(step.reader, new Map() as DirectReads);
-      const whole = { reads: remembered.save(step.reader, step.renewed), steps, read_urls, changes };
-      choices.push({ ...whole, copies }, whole, { reads, changes: lists }, { reads });
+      const whole = { reads: remembered.save(step.reader, step.refreshed), steps, read_urls, changes };
+      choices.push({ ...whole, copies: events }, whole, { reads, changes: lists }, { reads });
     }
     return choices.map((each) => JSON.stringify(each)).find((text) => Buffer.byteLength(text) <= MAX_BYTES);
   }
 
-  /** A replayed write outdates the copies that it has changed, as it did when it was sent. */
+  /** A replayed write outdates the reads that it has changed, as it did when it was sent. */
   #replayRequests({ target, outcome }: HistoryEntry, stored: Stored): void {
-    const { read_urls = [], copies = [], changes = [] } = stored;
+    const { read_urls = [], copies: events = [], changes = [] } = stored;
     const [[method, address = ""], { actions }] = [target?.split(" ") ?? [], this.#run];
     if (outcome === "done" && URL.canParse(address)) {
       const { origin, pathname } = new URL(address);
@@ -117,7 +118,7 @@ export class JobReads {
     }
     for (const url of read_urls) actions.noteRead(url);
     actions.replay(changes);
-    for (const event of copies) this.#run.copies.replay(event);
+    for (const event of events) this.#run.order.replay(event);
   }
 
   noteResult(

@@ -2,9 +2,9 @@ import { ApprovalDenied, ApprovalPending, hasCode, OutcomeUnknown, StepError } f
 import { debugJob } from "../common/log.js";
 import { now, sleep } from "../common/time.js";
 import type { HistoryEntry, Operation } from "../common/types.js";
-import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
+import { evidenceOf, evidenceOfError, isSuccess, flagUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
-import { hasMark, UNGUARDED } from "../request/route.js";
+import { hasFlag, UNGUARDED } from "../request/route.js";
 import type { Adapter } from "../request/send.js";
 import { isLostStatus } from "../request/verdict.js";
 import { findByKey } from "../transport/operations.js";
@@ -95,7 +95,7 @@ export class StepWrite {
       const { kind, statement } = await obtain(lease, this.entry!.key, claim, wait).catch((error) => {
         if (error instanceof ApprovalPending || error instanceof ApprovalDenied)
           addAdvice(error, OWN_HANDLING);
-        throw markUnsent(error);
+        throw flagUnsent(error);
       });
       debugJob(lease, "the request to approve write %d is %s", this.entry!.number, kind);
 
@@ -150,7 +150,7 @@ export class StepWrite {
     return this.#sendToGuard(adapter, request);
   }
 
-  /** Gives up the key, unless an approved copy under it may still be on its way. */
+  /** Gives up the key, unless an approved request under it may still be on its way. */
   async #spendKey(): Promise<void> {
     const entry = await this.settle();
     if (entry.outcome === "done") throw await this.recorder.alreadyWritten(entry);
@@ -165,7 +165,7 @@ export class StepWrite {
       // An earlier call of the step has written to another URL.
       throw hasCode(error, "fingerprint_conflict")
         ? await this.recorder.alreadyWritten(await this.#reread())
-        : markUnsent(error);
+        : flagUnsent(error);
     });
 
     this.recorder.routing.noteWrite(this.entry!.key, access);
@@ -191,8 +191,8 @@ export class StepWrite {
   /** Throws if an earlier call has succeeded at a route without a guard, where the key protects nothing. */
   async #checkNotUnguarded(): Promise<void> {
     const { entry } = this;
-    if (!(entry && mayBeWritten(entry) && hasMark(entry.route, UNGUARDED))) return;
-    // The worker may have stopped between the mark and the finding.
+    if (!(entry && mayBeWritten(entry) && hasFlag(entry.route, UNGUARDED))) return;
+    // The worker may have stopped between the flag and the finding.
     this.finding = findingOf(entry, "done");
     throw await this.recorder.alreadyWritten(entry);
   }
@@ -208,7 +208,7 @@ export class StepWrite {
   async toGateway(adapter: Adapter, request: Prepared, mayResend = true): Promise<Response> {
     if (this.#isKeyUsed || !this.entry)
       await this.announce({}).catch((error) => {
-        throw markUnsent(error);
+        throw flagUnsent(error);
       });
     const response = await this.#send(adapter, request);
     const error = response.headers.get("Ringfence-Error");

@@ -175,7 +175,7 @@ export class StepCall {
     this.#staleCondition = undefined;
   }
 
-  /** Returns whether a lookup finds a write whose response was lost. From then on, only a copy of it is sent. */
+  /** Returns whether a lookup finds a write whose response was lost. From then on, only a resend of it is allowed. */
   async confirmLostWrite(): Promise<boolean> {
     const request = this.#failures.findLast(({ evidence }) => evidence === "unknown")?.request;
     if (!request || this.#hasWritten) return false;
@@ -241,7 +241,7 @@ export class StepCall {
         this.#staleCondition = undefined;
         this.isReplayed = response.headers.get("Idempotency-Replayed") === "true";
       } else {
-        // The request is a read, and so were its earlier copies.
+        // The request is a read, and so were its earlier sends.
         this.#failures = this.#failures.filter((each) => each.request?.digest !== request.digest);
       }
       return response;

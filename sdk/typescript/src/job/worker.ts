@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { InvalidRequest, StepError } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
-import type { AssignedJob, HistoryEntry } from "../common/types.js";
+import type { JobDetails, HistoryEntry } from "../common/types.js";
 import type { StepOptions, TakenLease } from "../lease.js";
 import type { Attempt } from "../once/attempt.js";
 import { enclosingAttempts } from "../request/invocation.js";
@@ -25,7 +25,7 @@ import { digestInput, digestOf, encodeInput, parseResult, resultProblem, seriali
 const MAX_AWAITED_APPROVALS = 100;
 
 /** The fields of the request to finish a job that list its unapplied calls. */
-export type UndoneWork = Pick<AssignedJob, "unapplied_calls" | "unapplied_count">;
+export type UndoneWork = Pick<JobDetails, "unapplied_calls" | "unapplied_count">;
 
 /** One attempt at a job. It passes each write to the running step, or records it as new after a resumption. */
 export class Worker {
@@ -116,16 +116,16 @@ export class Worker {
     }
   }
 
-  read(): Promise<AssignedJob> {
+  read(): Promise<JobDetails> {
     return this.#recorder.job();
   }
 
-  settle(): Promise<AssignedJob> {
+  settle(): Promise<JobDetails> {
     return this.#recorder.settle();
   }
 
   /** Returns a number that separates the gateway reads so far from the later ones. */
-  async mark(): Promise<number> {
+  async takePosition(): Promise<number> {
     return (await this.#recorder.record({ mark: {} })).mark!;
   }
 

@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { AlreadyWritten, InvalidRequest } from "../common/errors.js";
 import { logWarning } from "../common/log.js";
-import { earlierCopyOf, evidenceOfError } from "../request/evidence.js";
+import { earlierSendOf, evidenceOfError } from "../request/evidence.js";
 import { invocations } from "../request/invocation.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import { counted, type Declared, isTenant, partsOf } from "../request/route.js";
@@ -66,22 +66,22 @@ export class WriteKeys {
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite();
 
     if (key) request.init.headers.set("Idempotency-Key", key);
-    request.hasLostCopy = earlier?.mayHaveEffect;
+    request.hasLostSend = earlier?.mayHaveEffect;
     let verdict: Verdict = { evidence: "unknown", key: "open" };
     let isRead = false;
     try {
       const response = await send();
       // Only the gateway knows that a POST is a read, such as a search.
       isRead = adapter.isGateway && response.ok && !response.headers.has("Ringfence-Operation");
-      // `retryOnConflict` sets `hasLostCopy` when it resends the write.
+      // `retryOnConflict` sets `hasLostSend` when it resends the write.
       verdict = await verdictOf(
         response,
-        request.hasLostCopy ? "lost" : earlier ? "pending" : earlierCopyOf(response),
+        request.hasLostSend ? "lost" : earlier ? "pending" : earlierSendOf(response),
       );
       return response;
     } catch (error) {
       const evidence = evidenceOfError(error);
-      verdict = { evidence, key: evidence === "rejected" && !request.hasLostCopy ? "pending" : "open" };
+      verdict = { evidence, key: evidence === "rejected" && !request.hasLostSend ? "pending" : "open" };
       if (error instanceof AlreadyWritten) verdict = { evidence: "done", key: "free" };
       throw error;
     } finally {

@@ -2,8 +2,8 @@
  * Long polls that all of a client's waiting leases and jobs share.
  *
  * Time is divided into rounds, and every poll ends with its round. A new waiter gets a further poll, because restarting
- * one would mark its other waiters as away. The next round merges them into chunks in the order of arrival. A grant then
- * ends only one chunk's poll, so a handoff costs the same however many are waiting.
+ * one would flag its other waiters as away. The next round merges them into chunks in the order of arrival. A grant
+ * then ends only one chunk's poll, so a handoff costs the same however many are waiting.
  */
 import { Busy, OutcomeUnknown, Unavailable } from "../common/errors.js";
 import { backoffMs, now, sleep, timerMs } from "../common/time.js";
@@ -184,7 +184,7 @@ export class Poller {
     return results.size === 0 && now() < endsAt - MERGE_MS;
   }
 
-  /** Returns whether another attempt can overcome the error. Otherwise, drops the poll's waiters. */
+  /** Returns whether a retry can overcome the error. Otherwise, drops the poll's waiters. */
   #onError({ waiters }: Poll, error: unknown): boolean {
     if (isOutage(error)) return true;
     for (const waiter of waiters) this.#resolve(waiter, "dropped");

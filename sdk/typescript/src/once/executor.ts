@@ -152,7 +152,7 @@ export class Executor {
       if (typeof error === "object" && error !== null) raisedAt.set(error, ++raised);
       throw error;
     }
-    await this.#markUnknown(operation);
+    await this.#reportUnknown(operation);
     const doubt = unknown(operation, messageOf(error), error);
     doubt.message += ". If that error always comes before the effect, also accept it in `noEffect`";
     throw doubt;
@@ -207,19 +207,19 @@ export class Executor {
 
   /** Returns the operation to the queue after an attempt without effect. After a retry, it stays unknown. */
   async #undo(operation: Operation): Promise<void> {
-    if (this.#isRetry) return this.#markUnknown(operation);
+    if (this.#isRetry) return this.#reportUnknown(operation);
     try {
       await this.run.requeueOperation(operation.id, this.lease.id);
     } catch (error) {
       warn(`operation ${operation.id} had no effect, but could not be requeued; resolve it as failed`, error);
       // After a lost response, the operation may be queued, or running for another caller of the same lease.
       if (error instanceof OutcomeUnknown) return;
-      await this.#markUnknown(operation);
+      await this.#reportUnknown(operation);
     }
   }
 
   /** The error's message stays local, as it may hold secrets. If this fails, the lease's end has the same effect. */
-  async #markUnknown({ id }: Operation): Promise<void> {
+  async #reportUnknown({ id }: Operation): Promise<void> {
     await this.run.markUnknown(id, { detail: "the function did not return a result" }).catch(() => {});
   }
 }

@@ -11,7 +11,7 @@ const RETRY_MS = 250;
 
 /**
  * Reports an outcome. A failure is only a warning, because it must not hide the result from the caller. `signal` stops
- * the retries, but not the first attempt.
+ * the retries, but not the first send.
  */
 export async function report(
   executor: Api,

@@ -1,8 +1,8 @@
 /**
- * Finds the copies that a task's own writes have outdated. This module does no I/O.
+ * Finds the reads that a task's own writes have outdated. This module does no I/O.
  *
  * A task's own changes do not conflict. So after `POST /orders` has lowered the stock of a product, a PUT of an earlier
- * copy of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the PUT sends them
+ * read of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the PUT sends them
  * back, so that its own resource conflicts if it is one of them.
  *
  * Without a whole list, only the URLs are left: `POST /orders/1/ship` can have changed `/orders/1`. A PUT there counts
@@ -76,7 +76,7 @@ export class Actions {
     }
 
     const events: ChangeEvent[] = [["write", url, subject, ...changed]];
-    // The body of a PUT is the task's new copy of that URL.
+    // The body of a PUT is the task's new version of that URL.
     if (isSave) events.push(["read", url]);
     this.replay(events);
     return events;
@@ -97,12 +97,12 @@ export class Actions {
     }
   }
 
-  /** Returns whether a write below the URL had outdated the task's copy. */
+  /** Returns whether a write below the URL had outdated the task's read. */
   noteRead(url: string): boolean {
     return this.#outdated.delete(url);
   }
 
-  /** Takes note of a read, and returns its events. A direct read renews its resources for every URL. */
+  /** Takes note of a read, and returns its events. A direct read refreshes its resources for every URL. */
   noteShown(url: string, resources: readonly string[]): ChangeEvent[] {
     const names = resources.length > 0 ? resources.filter((each) => this.#changed.has(each)) : [url];
     const events: ChangeEvent[] = names.length > 0 && this.#changed.size > 0 ? [["read", ...names]] : [];

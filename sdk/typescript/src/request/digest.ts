@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 
-/** Other headers, such as a trace ID or a retry counter, can differ between the attempts of one write. */
+/** Other headers, such as a trace ID or a retry counter, can differ between the sends of one write. */
 const IDENTIFYING_HEADERS = ["Content-Type", "If-Match", "If-None-Match", "Ringfence-If-Version"];
 
 /** A hash that is the same for equal requests, however their bodies are split into chunks. */

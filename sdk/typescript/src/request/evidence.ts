@@ -8,21 +8,21 @@ export { type Evidence, isSuccess } from "./verdict.js";
 const unsent = new WeakSet<object>();
 
 /** Notes that an error came before any part of its request had left. */
-export function markUnsent<T>(error: T): T {
+export function flagUnsent<T>(error: T): T {
   unsent.add(Object(error) as object);
   return error;
 }
 
-const onlyCopies = new WeakSet<Response>();
+const onlySends = new WeakSet<Response>();
 
-/** Notes that the SDK has followed every send of a write, and that this is the response to its only copy. */
-export function markOnlyCopy(response: Response): void {
-  onlyCopies.add(response);
+/** Notes that the SDK has followed every send of a write, and that this is the response to the only one. */
+export function noteOnlySend(response: Response): void {
+  onlySends.add(response);
 }
 
-/** Returns what is known of other copies of a request that is not a retry. */
-export function earlierCopyOf(response: Response): Earlier {
-  return onlyCopies.has(response) ? "none" : "unseen";
+/** Returns what is known of other sends of a request that is not a retry. */
+export function earlierSendOf(response: Response): Earlier {
+  return onlySends.has(response) ? "none" : "unseen";
 }
 
 export function evidenceOfError(error: unknown): Evidence {
@@ -30,7 +30,7 @@ export function evidenceOfError(error: unknown): Evidence {
 }
 
 export async function evidenceOf(response: Response): Promise<Evidence> {
-  return (await verdictOf(response, earlierCopyOf(response))).evidence;
+  return (await verdictOf(response, earlierSendOf(response))).evidence;
 }
 
 /** Returns the members of an error. If a preset has given it another format, only `error` remains. */

@@ -15,8 +15,8 @@ export interface Prepared {
   url: string;
   init: RequestInit & { method: string; headers: Headers; signal?: AbortSignal };
   digest: string;
-  /** Whether an earlier copy under its key may have taken effect, or may still do so. */
-  hasLostCopy?: boolean;
+  /** Whether an earlier send under its key may have taken effect, or may still do so. */
+  hasLostSend?: boolean;
   /** The key that it must share with an earlier try of `retryOnConflict`, unless it has one of its own. */
   sharedKey?: string;
 }
@@ -54,7 +54,7 @@ export async function prepare(input: FetchInput, init?: RequestInit): Promise<Pr
   if (body instanceof Spool) {
     headers.set("Content-Length", String(body.size));
     Object.assign(prepared, { duplex: "half", keepalive: false });
-    // In any other mode, Node's `fetch` keeps its own copy of the body.
+    // In any other mode, Node's `fetch` keeps its own send of the body.
     if (request.redirect === "error") Object.assign(prepared, { redirect: "error", window: null });
   }
   return { url, init: prepared, digest: digest.finish() };

@@ -1,15 +1,15 @@
 /**
  * Connects the requests of `guardFetch` to the remembered reads of their run.
  *
- * A read renews a resource only for its own line of work: a step, a `guardFetch` with `rereads`, or else the code that
- * follows it in its async context.
+ * A read refreshes a resource only for its own line of work: a step, a `guardFetch` with `rereads`, or else the code
+ * that follows it in its async context.
  */
 import { AlreadyWritten, InvalidRequest } from "../common/errors.js";
 import { Actions, type ChangeEvent, changesIn } from "./actions.js";
-import { type Copy, type CopyWrite, RunCopies, type StepCopies } from "./copies.js";
-import { isSuccess, markUnsent, problemOf, resourcesToRead } from "./evidence.js";
+import { type ReadResult, type OrderedWrite, RunOrder, type StepOrder } from "./order.js";
+import { isSuccess, flagUnsent, problemOf, resourcesToRead } from "./evidence.js";
 import { fitHeaders } from "./header-budget.js";
-import { copiesOfLine, type MarkedRead, markRead, markWrite } from "./lines.js";
+import { resultsOfLine, type LineRead, addReadToLine, addWriteToLine } from "./lines.js";
 import { PositionHeader, READ_POSITION, shortenJoined } from "./position-header.js";
 import { isWrite, type Prepared } from "./prepare.js";
 import {
@@ -38,10 +38,10 @@ const runs = new WeakMap<object, RunReads>();
 export interface StepReads {
   /** Lasts for all calls of the step. */
   readonly reader: Reader;
-  /** If the step runs again because of a 412, all of its direct reads are renewals for these steps. */
+  /** If the step runs again because of a 412, all of its direct reads are refreshes for these steps. */
   readonly redoneFor: readonly Reader[];
-  readonly renewed: DirectReads;
-  readonly copies: StepCopies;
+  readonly refreshed: DirectReads;
+  readonly order: StepOrder;
   /** The URLs that it has read after a write below them. */
   readonly readUrls: string[];
   /** The resources that its writes have changed, and its reads of changed ones. */
@@ -55,7 +55,7 @@ export interface StepReads {
 export interface WritePositions {
   /** The remedy for the last response, if that is a conflict whose cause only the client knows. */
   advice?: string;
-  /** Sets the header before the first send. Every later copy keeps it. */
+  /** Sets the header before the first send. Every resend keeps it. */
   prepare(request: Prepared): void;
   /** Returns whether the request has got further positions, and must be resent. */
   receive(request: Prepared, response: Response): Promise<boolean>;
@@ -70,7 +70,7 @@ export interface Caller {
   rereader?: Rereader;
   step?: StepReads;
   /** Collects what a read without either has shown. */
-  mark?: MarkedRead;
+  lineRead?: LineRead;
   /** Whether the function of `read` has found the request to be a read. */
   isQuery?: boolean;
 }
@@ -92,7 +92,7 @@ export function readsOf(run: object): RunReads {
 export class RunReads {
   readonly remembered = new RememberedReads();
   readonly writers = new RunWriter();
-  readonly copies = new RunCopies();
+  readonly order = new RunOrder();
   /** Those of all callers without `rereads`, which count as one task. */
   readonly actions = new Actions();
   /** The number of writes outside `retryOnConflict` from callers that would have joined it. */
@@ -102,7 +102,7 @@ export class RunReads {
     return new Reader(this.writers.writer, this.actions);
   }
 
-  /** Takes note of the resources that a write has changed, from its response or a stored copy. */
+  /** Takes note of the resources that a write has changed, from its response or a stored one. */
   noteChanges(
     address: string,
     response: Pick<Response, "headers">,
@@ -118,36 +118,36 @@ export class RunReads {
 
   /** Call this before the read's first `await`. */
   beginRead(caller: Caller): Caller {
-    return caller.rereader || caller.step ? caller : { ...caller, mark: markRead(this) };
+    return caller.rereader || caller.step ? caller : { ...caller, lineRead: addReadToLine(this) };
   }
 
-  /** `began` is the moment of the request, from `copies.tick`. */
+  /** `began` is the moment of the request, from `order.tick`. */
   noteRead(address: string, response: Response, caller: Caller, began: number): void {
-    const [read, { rereader, step, mark }] = [positionsIn(response), caller];
+    const [read, { rereader, step, lineRead }] = [positionsIn(response), caller];
     if (read.isEmpty || !URL.canParse(address)) return;
     const [{ origin, pathname }, direct] = [parseUrl(address), directReads(read)];
     const url = urlOf(origin, pathname);
     this.remembered.noteRead(origin, pathname, read);
 
-    const noteCopy = (resource: string, shown?: DirectRead) => {
-      const copy = this.copies.noteRead(url, resource, shown, began, step?.copies);
-      mark?.copies.push(copy);
+    const noteResult = (resource: string, shown?: DirectRead) => {
+      const result = this.order.noteRead(url, resource, shown, began, step?.order);
+      lineRead?.results.push(result);
     };
-    for (const each of direct) mark?.shown.set(...each);
+    for (const each of direct) lineRead?.shown.set(...each);
     if (rereader) rereader.hasRead = true;
     else if (caller.isQuery) {
-      const copy = this.copies.noteQuery(url, began, step?.copies);
-      mark?.copies.push(copy);
-    } else if (direct.size === 0) noteCopy("");
-    else for (const each of direct) noteCopy(...each);
+      const result = this.order.noteQuery(url, began, step?.order);
+      lineRead?.results.push(result);
+    } else if (direct.size === 0) noteResult("");
+    else for (const each of direct) noteResult(...each);
     if ((rereader ?? this).actions.noteRead(url) && !rereader) step?.readUrls.push(url);
     const events = (rereader ?? this).actions.noteShown(url, [...direct.keys()]);
     if (!rereader) step?.changes.push(...events);
 
-    const unrenewed = [...direct.keys()].filter((name) => !step?.renewed.has(name));
-    for (const reader of step?.redoneFor ?? []) reader.expect(unrenewed);
+    const unrefreshed = [...direct.keys()].filter((name) => !step?.refreshed.has(name));
+    for (const reader of step?.redoneFor ?? []) reader.expect(unrefreshed);
     for (const reader of [rereader, step?.reader, ...(step?.redoneFor ?? [])])
-      for (const renewal of reader?.renew(direct) ?? []) step?.renewed.set(...renewal);
+      for (const reread of reader?.refresh(direct) ?? []) step?.refreshed.set(...reread);
   }
 }
 
@@ -155,9 +155,9 @@ export class RunReads {
 export class WriteReads implements WritePositions {
   advice?: string;
   readonly #reader: Reader;
-  readonly #inContext: readonly Copy[];
+  readonly #inContext: readonly ReadResult[];
   #write?: PendingWrite;
-  #copy?: CopyWrite;
+  #ordered?: OrderedWrite;
   #began = 0;
   #reservedUrl?: string;
   #hasRunWriter = false;
@@ -166,27 +166,27 @@ export class WriteReads implements WritePositions {
     private readonly reads: RunReads,
     private readonly caller: Caller,
   ) {
-    this.#reader = caller.rereader ?? caller.step?.reader ?? markWrite(reads, reads.newReader());
-    this.#inContext = caller.rereader || caller.step ? [] : copiesOfLine(reads);
+    this.#reader = caller.rereader ?? caller.step?.reader ?? addWriteToLine(reads, reads.newReader());
+    this.#inContext = caller.rereader || caller.step ? [] : resultsOfLine(reads);
   }
 
   prepare({ url: address, digest, init }: Prepared): void {
     if (this.#began) return;
     const [{ origin, pathname }, { headers, method }] = [parseUrl(address), init];
-    const [{ remembered, copies, writers, actions }, { rereader, step }] = [this.reads, this.caller];
+    const [{ remembered, order, writers, actions }, { rereader, step }] = [this.reads, this.caller];
     const url = urlOf(origin, pathname);
     const isChecked = !hasOwnCondition(headers);
     if (rereader && isChecked && remembered.mayReplace(url, method))
       this.#reserve(rereader, url, `${method} ${pathname}`);
-    this.#began = copies.tick();
+    this.#began = order.tick();
     if (isWrite(address, init))
-      this.#copy = copies.beginWrite(url, method, rereader ? 0 : 1, step?.copies, this.#inContext);
+      this.#ordered = order.beginWrite(url, method, rereader ? 0 : 1, step?.order, this.#inContext);
     for (const each of [actions, this.#reader.actions]) each.noteWrite(url);
 
     if (isChecked) {
-      const copy = rereader ? undefined : this.#copy;
-      this.#hasRunWriter = !copy?.isShared && writers.beginWrite(rereader);
-      this.#write = remembered.begin(origin, pathname, this.#reader, method, digest, copy);
+      const ordered = rereader ? undefined : this.#ordered;
+      this.#hasRunWriter = !ordered?.isShared && writers.beginWrite(rereader);
+      this.#write = remembered.begin(origin, pathname, this.#reader, method, digest, ordered);
     }
 
     const text = this.#write ? String(this.#write.sent) : shortenJoined(headers.get(READ_POSITION) ?? "");
@@ -200,27 +200,27 @@ export class WriteReads implements WritePositions {
       const message =
         `${label} was not sent, because a function with \`rereads\` is one task, and it is already writing that URL; ` +
         "call `guardFetch` once for each task";
-      throw markUnsent(new InvalidRequest("invalid_field", message));
+      throw flagUnsent(new InvalidRequest("invalid_field", message));
     }
     writing.add((this.#reservedUrl = url));
   }
 
   noteFailure(error: unknown): undefined {
     if (!(error instanceof AlreadyWritten && error.written)) return;
-    this.#noteOwnCopy(error.written.url, error.written);
+    this.#noteOwnWrite(error.written.url, error.written);
     this.reads.noteChanges(error.written.url, error.written, this.caller);
   }
 
-  /** Only a step's key shows that the earlier copy is this job's. */
-  #noteOwnCopy(url: string, response: Pick<Response, "headers">): void {
+  /** Only a step's key shows that the earlier send is this job's. */
+  #noteOwnWrite(url: string, response: Pick<Response, "headers">): void {
     if (!this.caller.step) return;
     const reader = this.#write?.isNewWriter ? undefined : this.#reader;
-    this.reads.remembered.noteOwnCopy(parseUrl(url).origin, positionsIn(response), reader);
+    this.reads.remembered.noteOwnWrite(parseUrl(url).origin, positionsIn(response), reader);
   }
 
   end(response?: Response): void {
     if (this.#reservedUrl) this.caller.rereader?.writing.delete(this.#reservedUrl);
-    this.#copy?.end(response?.headers.get("Ringfence-Resource") ?? undefined);
+    this.#ordered?.end(response?.headers.get("Ringfence-Resource") ?? undefined);
     const isDefinite = response && response.status !== 408 && response.status < 499;
     if (this.#hasRunWriter && isDefinite) this.reads.writers.endWrite();
   }
@@ -235,7 +235,7 @@ export class WriteReads implements WritePositions {
       const isReplay = response.headers.get("Idempotency-Replayed") === "true";
       if (this.#write) remembered.noteSuccess(this.#write, received, isReplay);
       else remembered.noteWritten(parseUrl(url).origin, this.#reader, positionsIn(init), received, isReplay);
-      if (isReplay) this.#noteOwnCopy(url, response);
+      if (isReplay) this.#noteOwnWrite(url, response);
       this.reads.noteChanges(url, response, this.caller, init.method === "PUT" && !isReplay);
     } else if (this.#write && (await this.#noteRejection(this.#write, response))) {
       init.headers.set(READ_POSITION, String(this.#write.sent));
@@ -257,7 +257,7 @@ export class WriteReads implements WritePositions {
   #adviceOnConflict(): string | undefined {
     const { rereader, step } = this.caller;
     if (rereader) return undefined;
-    if (this.#copy?.isShared) return SHARED;
+    if (this.#ordered?.isShared) return SHARED;
     return step ? undefined : OTHER_READS;
   }
 }

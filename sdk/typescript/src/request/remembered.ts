@@ -52,8 +52,8 @@ export interface Writer {
 /** One line of work. What resolves its conflicts must not resolve those of another. */
 export class Reader {
   /** These count for all writes. */
-  readonly #renewed: Named = new Map();
-  /** These count for the retry of one write, by method and URL. Other writes may be built on an earlier copy. */
+  readonly #refreshed: Named = new Map();
+  /** These count for the retry of one write, by method and URL. Other writes may be built on an earlier read. */
   readonly #retries = new Map<string, Named>();
   /** Its latest direct read of each resource. */
   readonly latest: DirectReads = new Map();
@@ -64,14 +64,14 @@ export class Reader {
     readonly actions = new Actions(),
   ) {}
 
-  renewedFor(target: string): DirectReads {
-    const named = [...this.#renewed, ...(this.#retries.get(target) ?? [])];
+  refreshedFor(target: string): DirectReads {
+    const named = [...this.#refreshed, ...(this.#retries.get(target) ?? [])];
     return new Map(named.flatMap(([name, read]) => (read ? [[name, read] as const] : [])));
   }
 
-  /** Lets the next direct read of each resource renew it, for one `target` or for all writes. */
+  /** Lets the next direct read of each resource refresh it, for one `target` or for all writes. */
   expect(resources: Iterable<string>, target?: string): void {
-    const named = target ? (this.#retries.get(target) ?? (new Map() as Named)) : this.#renewed;
+    const named = target ? (this.#retries.get(target) ?? (new Map() as Named)) : this.#refreshed;
     if (target) put(this.#retries, target, named, MAX_RETRIES);
     for (const name of resources) put(named, name, undefined, 2 * MAX_DIRECT_READS);
   }
@@ -85,10 +85,10 @@ export class Reader {
   }
 
   /** Takes the reads that are expected, and returns them. */
-  renew(reads: DirectReads): DirectReads {
+  refresh(reads: DirectReads): DirectReads {
     const taken: DirectReads = new Map();
     for (const [name, read] of reads) put(this.latest, name, read);
-    for (const named of [this.#renewed, ...this.#retries.values()])
+    for (const named of [this.#refreshed, ...this.#retries.values()])
       for (const [name, read] of reads) {
         if (!named.has(name) || named.get(name)) continue;
         put(named, name, read, 2 * MAX_DIRECT_READS);
@@ -97,16 +97,16 @@ export class Reader {
     return taken;
   }
 
-  /** Takes note of a success. The next write to that URL may be other work, with an earlier copy. */
+  /** Takes note of a success. The next write to that URL may be other work, with an earlier read. */
   useUp(target: string): void {
     this.#retries.delete(target);
   }
 
-  /** Takes the renewals of a replayed step, unless this reader has newer ones. */
+  /** Takes the rereads of a replayed step, unless this reader has newer ones. */
   restore(reads: DirectReads): void {
     for (const [name, read] of reads)
-      if (read.position >= (this.#renewed.get(name)?.position ?? ""))
-        put(this.#renewed, name, read, 2 * MAX_DIRECT_READS);
+      if (read.position >= (this.#refreshed.get(name)?.position ?? ""))
+        put(this.#refreshed, name, read, 2 * MAX_DIRECT_READS);
   }
 
   writerAt(url: string): string {
@@ -142,8 +142,8 @@ export interface PendingWrite {
 }
 
 /** The facts about a write that the order of its run's requests shows. */
-export interface CopyFacts {
-  /** Whether its copy may be older than another task's write. */
+export interface OrderFacts {
+  /** Whether its read may be older than another task's write. */
   isShared?: boolean;
   /** The only read of its URL on which it can be based. */
   read?: DirectRead;
@@ -177,7 +177,7 @@ export class RememberedReads {
     }
   }
 
-  /** Returns whether a write can be built on a copy of its URL. Any other POST is a create or an action. */
+  /** Returns whether a write can be built on a read of its URL. Any other POST is a create or an action. */
   mayReplace(url: string, method: string): boolean {
     return method !== "POST" || this.#resources.has(url);
   }
@@ -188,7 +188,7 @@ export class RememberedReads {
     reader: Reader,
     method: string,
     digest = "",
-    copy: CopyFacts = {},
+    facts: OrderFacts = {},
   ): PendingWrite {
     const [service, url, isPut] = [this.#services.get(origin), urlOf(origin, path), method === "PUT"];
     const write: PendingWrite = {
@@ -200,15 +200,15 @@ export class RememberedReads {
       body: (isPut || method === "PATCH") && service ? `${url} ${digest}` : undefined,
       seen: new Map(),
       outdated: isPut && service ? reader.actions.outdatedResources(url, this.#resources.get(url)) : [],
-      isNewWriter: copy.isShared === true || (isPut && reader.actions.isOutdated(url)),
+      isNewWriter: facts.isShared === true || (isPut && reader.actions.isOutdated(url)),
     };
     reader.actions.noteWrite(url);
     if (!service) return write;
 
-    const renewed = reader.renewedFor(write.target);
+    const refreshed = reader.refreshedFor(write.target);
     const general = this.#hasUnknownReads ? [FOREIGN] : this.#general(service);
-    const bodies = write.body ? this.#readsBehindBody(write, renewed, general, copy) : undefined;
-    write.sent = headerOf(service, general, renewed, bodies);
+    const bodies = write.body ? this.#readsBehindBody(write, refreshed, general, facts) : undefined;
+    write.sent = headerOf(service, general, refreshed, bodies);
 
     // The route may require a direct read of its own resource.
     const own = [url, ...urlsAbove(url)].map((each) => this.#resources.get(each)).find(Boolean);
@@ -219,16 +219,16 @@ export class RememberedReads {
   /** Returns the positions from which a rejected body was built. A generic retry reads again, and then resends it. */
   #readsBehindBody(
     write: PendingWrite,
-    renewed: DirectReads,
+    refreshed: DirectReads,
     general: readonly string[],
-    copy: CopyFacts,
+    facts: OrderFacts,
   ): Map<string, string> {
     const bodies = new Map<string, string>();
     const own = this.#resources.get(write.url);
     const { seen, sent } = this.#staleBodies.get(write.body!) ?? {};
-    write.seen = seen ?? new Map(renewed);
+    write.seen = seen ?? new Map(refreshed);
     if (!seen) {
-      const latest = own && (write.reader.latest.get(own) ?? copy.read);
+      const latest = own && (write.reader.latest.get(own) ?? facts.read);
       if (latest) write.seen.set(own, latest);
       return bodies;
     }
@@ -237,12 +237,12 @@ export class RememberedReads {
     write.isNewWriter ||= sent!.writer !== write.reader.writerAt(write.url);
     write.outdated.push(...sent!.outdated.filter((each) => !write.outdated.includes(each)));
 
-    for (const [name, renewal] of renewed) {
+    for (const [name, reread] of refreshed) {
       // The body does not depend on another row that the handler changes.
       if (own && !`${name}/`.startsWith(`${own}/`)) continue;
       const read = seen.get(name);
-      if (read?.version && read.version === renewal.version) continue;
-      bodies.set(name, read?.position ?? ofSameDatabase(renewal.position, general)[0] ?? FOREIGN);
+      if (read?.version && read.version === reread.version) continue;
+      bodies.set(name, read?.position ?? ofSameDatabase(reread.position, general)[0] ?? FOREIGN);
     }
     return bodies;
   }
@@ -316,20 +316,20 @@ export class RememberedReads {
   }
 
   /**
-   * Continues from a write of this run, such as a step's copy whose response was lost. Its row is own work, but any
+   * Continues from a write of this run, such as a step's write whose response was lost. Its row is own work, but any
    * edit since its position is not. Without a `reader`, the write counts as another writer's, as it did when it was sent.
    */
-  noteOwnCopy(origin: string, received: PositionHeader, reader?: Reader): void {
+  noteOwnWrite(origin: string, received: PositionHeader, reader?: Reader): void {
     if (received.general.length === 0) return;
     this.#add(origin, received.general);
     if (reader && received.writer && !reader.writer.isUsed)
       Object.assign(reader.writer, { id: received.writer, isUsed: true });
   }
 
-  /** `renewed` has the renewals of the step. */
-  save(reader: Reader, renewed: DirectReads): Saved {
+  /** `refreshed` has the rereads of the step. */
+  save(reader: Reader, refreshed: DirectReads): Saved {
     const text = (service: Service) =>
-      String(headerOf(service, this.#general(service), renewed).withWriter(reader.ensureWriter()));
+      String(headerOf(service, this.#general(service), refreshed).withWriter(reader.ensureWriter()));
     return Object.fromEntries([...this.#services].map(([origin, service]) => [origin, text(service)]));
   }
 

@@ -5,20 +5,20 @@ import { InvalidRequest } from "../common/errors.js";
 import type { HistoryEntry } from "../common/types.js";
 import { parseUrl } from "./url.js";
 
-/** Leaves room for the marks within the cluster's limit. */
+/** Leaves room for the flags within the cluster's limit. */
 const MAX_ROUTE_BYTES = 2000;
 /** Stands for all parts of a route that is too long to store. */
 const OVERFLOW = "*";
 const MAX_SHORT_CHARS = 7;
 
-// A probe leaves these marks among a route's withheld parts.
+// A probe leaves these flags among a route's withheld parts.
 /** The ID of the write's guard. A stored history can also have it for the replicas of one database. */
 export const GUARD = "ringfence-guard";
 /** Every part of the route selects the database, whatever its name. */
 export const SELECTS = "ringfence-selects";
 /** The write's database, which has answered more than once to the same credential. */
 export const DATABASE = "ringfence-database";
-/** The mark of a step's write that has succeeded at a route without a guard, which would execute it again. */
+/** The flag of a step's write that has succeeded at a route without a guard, which would execute it again. */
 export const UNGUARDED = "ringfence-unguarded";
 /** Stands for the values that a write's own `fetch` or dispatcher adds. */
 export const OWN_FETCH: Part = ["(fetch)", "(hidden)"];
@@ -108,14 +108,14 @@ export function identityOf(job: string, route: HistoryEntry["route"], declared: 
   return new Set([...stored, ...counted(route?.withheld ?? [], declared)].map(String));
 }
 
-export function hasMark(route: HistoryEntry["route"], mark: string): boolean {
-  return !!route?.withheld?.some(([name]) => name === mark);
+export function hasFlag(route: HistoryEntry["route"], flag: string): boolean {
+  return !!route?.withheld?.some(([name]) => name === flag);
 }
 
 /** Returns the digests of all parts of a route. */
 export function digestsOf(job: string, route: HistoryEntry["route"]): string[] {
-  const marks = [GUARD, SELECTS, DATABASE, UNGUARDED];
-  const secrets = (route?.withheld ?? []).filter(([name]) => !marks.includes(name));
+  const flags = [GUARD, SELECTS, DATABASE, UNGUARDED];
+  const secrets = (route?.withheld ?? []).filter(([name]) => !flags.includes(name));
   return [...storedParts(route).map((part) => digested(job, part)), ...secrets].map(String);
 }
 

@@ -2,7 +2,7 @@ import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js
 import { sleep } from "../common/time.js";
 import type { Lease } from "../lease.js";
 import { freezeOf, hasFreezeBetween } from "../transport/freeze.js";
-import { evidenceOf, markUnsent, problemOf, withAdvice } from "./evidence.js";
+import { evidenceOf, flagUnsent, problemOf, withAdvice } from "./evidence.js";
 import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
 import type { WritePositions } from "./reads.js";
@@ -79,7 +79,7 @@ export async function send(
 
     // A caller's own function or dispatcher may have retried, and then reports only its last failure.
     const isSingleSend = fetch === globalThis.fetch && !init.dispatcher;
-    throw isSingleSend && hasCode(reasons[1], ...CONNECT_ERRORS) ? markUnsent(error) : error;
+    throw isSingleSend && hasCode(reasons[1], ...CONNECT_ERRORS) ? flagUnsent(error) : error;
   }
 }
 

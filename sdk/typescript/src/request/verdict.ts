@@ -10,7 +10,7 @@ import { CODES, RULES, STATUSES } from "./proof-table.js";
  */
 export type Evidence = "done" | "rejected" | "spent" | "unknown";
 
-/** An earlier copy under a write's key. With `unseen`, only the caller's `fetch` can have sent one. */
+/** An earlier send under a write's key. With `unseen`, only the caller's `fetch` can have sent one. */
 export type Earlier = "none" | "unseen" | "pending" | "lost";
 
 export interface Verdict {
@@ -21,9 +21,9 @@ export interface Verdict {
   needsResend?: boolean;
   /** Whether it otherwise calls its function again. */
   isConflict?: boolean;
-  /** Whether its later writes need this key, because another copy may still arrive. */
+  /** Whether its later writes need this key, because another send may still arrive. */
   bindsKey?: boolean;
-  /** Whether the target has an outcome for the key, so that no further copy can take effect. */
+  /** Whether the target has an outcome for the key, so that no further send can take effect. */
   isStored?: boolean;
 }
 
@@ -48,7 +48,7 @@ export async function verdictOf(response: Response, earlier: Earlier = "unseen")
   const [state, namedState] = [headers.get("Ringfence-State"), code && body.state];
   const isConflict = code === "stale_version" || code === "busy" || (status === 412 && state !== null);
 
-  // The state of an operation counts for more than the error of one copy.
+  // The state of an operation counts for more than the error of one send.
   let proof = proofOfError;
   if (OPEN_STATES.includes(state) || OPEN_STATES.includes(namedState)) {
     proof = code === "busy" || (code && ruleOf(proof).isLost) ? "Lost" : "Unresolved";
@@ -112,7 +112,7 @@ function codeAndProof(
   // An application's own error can have a member `error` too.
   const entry = entryOf(error);
   if (entry?.[0] !== status) return { proof: proofOfStatus(status) };
-  // A guard checks the grant before it takes a lock, so no other copy has caused this error.
+  // A guard checks the grant before it takes a lock, so no other send has caused this error.
   return { code: error as string, proof: error === "busy" && field === "grant" ? "Unavailable" : entry[1] };
 }
 

@@ -28,7 +28,7 @@ const FINAL_REASONS = {
     "the function of `retryOnConflict` has read nothing from that database, so another try would get the same; " +
     "read inside the function, with the `fetch` that it is given",
   draft:
-    "the write may be built on the result of an earlier step, which another try would not renew; pass " +
+    "the write may be built on the result of an earlier step, which another try would not refresh; pass " +
     "`rerunnable: true` to that step, let it read each changed resource at its own URL, and retry the job. Or read " +
     "inside the function instead, and pass `usesDrafts: false` to this step",
   gateway:

@@ -128,12 +128,12 @@ function merge(
 function olderRead(
   read: DirectRead,
   own: readonly string[],
-  renewal: DirectRead | undefined,
+  reread: DirectRead | undefined,
   drafted: readonly string[],
 ): DirectRead {
   const [first = read.position] = ofSameDatabase(read.position, own);
   const [oldest] = ofSameDatabase(read.position, drafted);
-  const limit = renewal ?? (oldest === undefined ? undefined : { position: oldest });
+  const limit = reread ?? (oldest === undefined ? undefined : { position: oldest });
   if (limit) return limit.position <= first ? limit : { position: first };
   return first === read.position ? read : { position: first };
 }

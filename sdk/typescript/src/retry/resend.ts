@@ -2,7 +2,7 @@
 import { OutcomeUnknown } from "../common/errors.js";
 import { sleep } from "../common/time.js";
 import type { Lease } from "../lease.js";
-import { evidenceOfError, markOnlyCopy } from "../request/evidence.js";
+import { evidenceOfError, noteOnlySend } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import { verdictOf } from "../request/verdict.js";
 
@@ -23,7 +23,7 @@ export async function backOff(
   lease.checkHeld();
 }
 
-/** Sets `request.hasLostCopy` after a lost response. Throws `OutcomeUnknown` if no resend shows the outcome. */
+/** Sets `request.hasLostSend` after a lost response. Throws `OutcomeUnknown` if no resend shows the outcome. */
 export async function sendUntilKnown(
   lease: Lease,
   request: Prepared,
@@ -35,17 +35,17 @@ export async function sendUntilKnown(
   for (let resends = 0; ; resends++) {
     try {
       const response = await send();
-      if (!request.hasLostCopy) markOnlyCopy(response);
-      if (!(await needsResend(response, request.hasLostCopy === true))) return response;
+      if (!request.hasLostSend) noteOnlySend(response);
+      if (!(await needsResend(response, request.hasLostSend === true))) return response;
       response.body?.cancel().catch(() => {});
       cause = new Error(`the last response had the status ${response.status}`);
     } catch (error) {
-      const hasNotLeft = evidenceOfError(error) === "rejected" && !request.hasLostCopy;
+      const hasNotLeft = evidenceOfError(error) === "rejected" && !request.hasLostSend;
       if (!(error instanceof OutcomeUnknown) || hasNotLeft) throw error;
       cause = error.cause;
     }
 
-    request.hasLostCopy = true;
+    request.hasLostSend = true;
     if (resends === MAX_RESENDS || key === undefined) break;
     await backOff(lease, resends + 1, MIN_RESEND_PAUSE_MS, signal);
     if (signal?.aborted) break;
@@ -55,12 +55,12 @@ export async function sendUntilKnown(
   throw new OutcomeUnknown(`the outcome of ${labelOf(request)} is unknown; ${advice}`, { key, cause });
 }
 
-async function needsResend(response: Response, hasLostCopy: boolean): Promise<boolean> {
+async function needsResend(response: Response, hasLostSend: boolean): Promise<boolean> {
   const { ok, headers } = response;
   // A route without a guard would execute a resend, and a read at a gateway can be a stream.
   if (ok && !headers.has("Ringfence-Outcome") && !headers.has("Ringfence-Operation")) return false;
   if (await isTruncated(response)) return true;
-  return (await verdictOf(response, hasLostCopy ? "lost" : "none")).needsResend === true;
+  return (await verdictOf(response, hasLostSend ? "lost" : "none")).needsResend === true;
 }
 
 async function isTruncated(response: Response): Promise<boolean> {

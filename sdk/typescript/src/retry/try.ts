@@ -4,7 +4,7 @@ import { AlreadyWritten, InvalidRequest, OutcomeUnknown, StepError, warnOnce } f
 import { copyOf } from "../job/responses.js";
 import type { StepCall } from "../job/step.js";
 import type { Lease } from "../lease.js";
-import { evidenceOfError, isSuccess, markUnsent, problemOf } from "../request/evidence.js";
+import { evidenceOfError, isSuccess, flagUnsent, problemOf } from "../request/evidence.js";
 import { fitHeaders } from "../request/header-budget.js";
 import { MAX_DIRECT_READS, READ_POSITION } from "../request/position-header.js";
 import { isWrite, keyOf, labelOf, type Prepared } from "../request/prepare.js";
@@ -51,7 +51,7 @@ export class Try implements RunningTry {
   constructor(
     readonly lease: Lease,
     private readonly step: StepCall | undefined,
-    /** The key of an earlier write of which a copy may still arrive. Under one key, at most one write takes effect. */
+    /** The key of an earlier write of which a send may still arrive. Under one key, at most one write takes effect. */
     public sharedKey: string | undefined,
   ) {
     this.#run = readsOf(lease.run);
@@ -64,15 +64,15 @@ export class Try implements RunningTry {
   }
 
   refusal(message: string): Error {
-    return markUnsent(mistake(this.step !== undefined, message));
+    return flagUnsent(mistake(this.step !== undefined, message));
   }
 
-  /** `began` is the moment of the request, from `copies.tick`. */
+  /** `began` is the moment of the request, from `order.tick`. */
   noteRead(address: string, response: Response, began: number): void {
     this.#hasRead = true;
     if (!URL.canParse(address)) return;
     const [read, { origin, pathname }] = [positionsIn(response), parseUrl(address)];
-    this.#positions.noteRead(read, began, this.#run.copies.tick());
+    this.#positions.noteRead(read, began, this.#run.order.tick());
     this.#run.remembered.noteRead(origin, pathname, read);
   }
 
@@ -144,7 +144,7 @@ export class Try implements RunningTry {
   async #noteResponse(request: Prepared, response: Response, isGateway: boolean): Promise<void> {
     const { evidence, isConflict, bindsKey, isStored } = await verdictOf(
       response,
-      request.hasLostCopy ? "lost" : "none",
+      request.hasLostSend ? "lost" : "none",
     );
     const { error } = await problemOf(response);
     this.conflict = undefined;
@@ -175,7 +175,7 @@ export class Try implements RunningTry {
     return {
       prepare: (request) => {
         if (!began) this.#setPositions(request);
-        began ||= this.#run.copies.tick();
+        began ||= this.#run.order.tick();
       },
       receive: ({ url }, response) => {
         if (isRead(response, false)) this.noteRead(url, response, began);
@@ -211,12 +211,12 @@ export class Try implements RunningTry {
       );
   }
 
-  /** The response shows the written row, and the write outdates the copies of the task that has made the call. */
+  /** The response shows the written row, and the write outdates the reads of the task that has made the call. */
   #noteWritten(url: string, response: Pick<Response, "headers">): void {
     const [{ origin }, { remembered }] = [parseUrl(url), this.#run];
-    // After a first creation, the run has no older copy with which it could undo the write, so it can take its ID.
+    // After a first creation, the run has no older read with which it could undo the write, so it can take its ID.
     const reader = remembered.oldestOf(origin).length === 0 ? this.#run.newReader() : undefined;
-    remembered.noteOwnCopy(origin, positionsIn(response), reader);
+    remembered.noteOwnWrite(origin, positionsIn(response), reader);
     this.#run.noteChanges(url, response, { step: this.step?.reads });
   }
 }

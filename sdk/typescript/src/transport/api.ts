@@ -75,12 +75,12 @@ export class Api {
   }
 
   /** Returns a job with its attempts and its history. */
-  getJob(jobId: string, options?: CallOptions): Promise<wire.AssignedJob> {
+  getJob(jobId: string, options?: CallOptions): Promise<wire.JobDetails> {
     return this.#send("GET", route`/v1/assignments/${jobId}`, options);
   }
 
   /** Lists the jobs that match the API's filters, such as `state: "ready"`, without their histories. */
-  jobs(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.AssignedJob> {
+  jobs(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.JobDetails> {
     return this.#list("/v1/assignments", filter, options);
   }
 

@@ -1,15 +1,15 @@
 import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../common/errors.js";
 import { backoffMs, now, timerMs } from "../common/time.js";
 import type { Problem } from "../common/types.js";
-import { Attempt, NotSent } from "./attempt.js";
+import { Send, NotSent } from "./send.js";
 import type { Nodes } from "./nodes.js";
 import { isCertificateRejected } from "./tls.js";
 import { isTransient, parseJson, parseProblem, locate } from "./wire.js";
 
 /** A healthy node responds within this time. */
-const MAX_ATTEMPT_MS = 5000;
-const MIN_ATTEMPT_MS = 50;
-const MAX_CONCURRENT_ATTEMPTS = 5;
+const MAX_SEND_MS = 5000;
+const MIN_SEND_MS = 50;
+const MAX_CONCURRENT_SENDS = 5;
 const PROBE_INTERVAL_MS = 5000;
 const PROBE_TIMEOUT_MS = 2000;
 
@@ -30,7 +30,7 @@ export interface PreparedRequest {
 
 export interface Reply<T> {
   body: T;
-  /** The send time of the attempt that got this response. */
+  /** The time of the send that got this response. */
   sentAt: number;
 }
 
@@ -44,13 +44,13 @@ export class ForeignResponse extends Error {
 /**
  * Sends the identical request to one node after another, until a response arrives or the time is up.
  *
- * Earlier attempts stay in flight, so a slow response still counts. A request that may have taken effect is
+ * Earlier sends stay in flight, so a slow response still counts. A request that may have taken effect is
  * never reported as failed.
  */
 export class Call<T> {
-  readonly #inFlight = new Set<Attempt>();
+  readonly #inFlight = new Set<Send>();
   readonly #deadline: number;
-  #newest?: Attempt;
+  #newest?: Send;
   #timer?: NodeJS.Timeout;
   #failures = 0;
   #unanswered = false;
@@ -80,15 +80,15 @@ export class Call<T> {
   readonly #onAbort = () => this.#fail(this.request.signal?.reason);
 
   #start(): void {
-    const attempt = (this.#newest = new Attempt(this.nodes.preferred));
-    this.#inFlight.add(attempt);
-    void this.#exchange(attempt);
-    if (this.request.waitMs > 0) return this.#probeLater(attempt);
-    const share = (this.#deadline - attempt.sentAt) / 4;
-    this.#schedule(Math.min(Math.max(share, MIN_ATTEMPT_MS), MAX_ATTEMPT_MS), () => {
-      this.nodes.avoid(attempt.node);
+    const send = (this.#newest = new Send(this.nodes.preferred));
+    this.#inFlight.add(send);
+    void this.#exchange(send);
+    if (this.request.waitMs > 0) return this.#probeLater(send);
+    const share = (this.#deadline - send.sentAt) / 4;
+    this.#schedule(Math.min(Math.max(share, MIN_SEND_MS), MAX_SEND_MS), () => {
+      this.nodes.avoid(send.node);
       const [oldest] = this.#inFlight;
-      if (oldest && this.#inFlight.size >= MAX_CONCURRENT_ATTEMPTS) this.#abandon(oldest);
+      if (oldest && this.#inFlight.size >= MAX_CONCURRENT_SENDS) this.#abandon(oldest);
       this.#start();
     });
   }
@@ -102,85 +102,84 @@ export class Call<T> {
   }
 
   /** A frozen node keeps its connections open, so a long poll needs health checks. */
-  #probeLater(attempt: Attempt): void {
-    this.#schedule(PROBE_INTERVAL_MS, () => void this.#probe(attempt));
+  #probeLater(send: Send): void {
+    this.#schedule(PROBE_INTERVAL_MS, () => void this.#probe(send));
   }
 
-  async #probe(attempt: Attempt): Promise<void> {
+  async #probe(send: Send): Promise<void> {
     try {
       const { body } = await this.nodes.unlimited.request({
-        ...locate(this.nodes.url(attempt.node), "/healthz"),
+        ...locate(this.nodes.url(send.node), "/healthz"),
         method: "GET",
         signal: AbortSignal.timeout(PROBE_TIMEOUT_MS),
       });
       await body.dump();
-      if (this.#inFlight.has(attempt)) this.#probeLater(attempt);
+      if (this.#inFlight.has(send)) this.#probeLater(send);
     } catch {
-      if (!this.#inFlight.has(attempt)) return;
-      this.#abandon(attempt);
-      this.#retry(attempt, "no response to a health check");
+      if (!this.#inFlight.has(send)) return;
+      this.#abandon(send);
+      this.#retry(send, "no response to a health check");
     }
   }
 
-  #dispatch(attempt: Attempt): void {
+  #dispatch(send: Send): void {
     const [{ method, headers, body, urgent, waitMs }, { nodes }] = [this.request, this];
     const isPooled = !urgent && waitMs === 0;
     // The response to a GET can be long enough to delay other calls, or too long for a frame.
-    if (isPooled && method !== "GET" && nodes.multiplexer(attempt.node).dispatch(this.request, attempt))
-      return;
+    if (isPooled && method !== "GET" && nodes.multiplexer(send.node).dispatch(this.request, send)) return;
 
-    const { origin, path } = locate(nodes.url(attempt.node), this.request.path);
-    (isPooled ? nodes.pooled : nodes.unlimited).dispatch({ origin, path, method, headers, body }, attempt);
+    const { origin, path } = locate(nodes.url(send.node), this.request.path);
+    (isPooled ? nodes.pooled : nodes.unlimited).dispatch({ origin, path, method, headers, body }, send);
   }
 
-  async #exchange(attempt: Attempt): Promise<void> {
+  async #exchange(send: Send): Promise<void> {
     try {
-      const { status, text } = await attempt.send(() => this.#dispatch(attempt));
-      if (this.#inFlight.delete(attempt)) this.#onResponse(attempt, status, text);
+      const { status, text } = await send.start(() => this.#dispatch(send));
+      if (this.#inFlight.delete(send)) this.#onResponse(send, status, text);
     } catch (error) {
-      if (!this.#inFlight.delete(attempt)) return;
+      if (!this.#inFlight.delete(send)) return;
       this.#unanswered ||= !(error instanceof NotSent || isCertificateRejected(error));
-      const url = this.nodes.url(attempt.node);
+      const url = this.nodes.url(send.node);
       const cause = this.nodes.tls.report(url, error);
       if (cause) this.#tlsFailure = `${url}: ${cause}`;
-      this.#retry(attempt, cause ?? messageOf(error));
+      this.#retry(send, cause ?? messageOf(error));
     }
   }
 
-  #onResponse(attempt: Attempt, status: number, text: string): void {
+  #onResponse(send: Send, status: number, text: string): void {
     if (status < 300) {
       const body = text === "" && status > 200 ? null : parseJson(text);
-      if (body === undefined) return this.#onForeignResponse(attempt, status);
-      this.nodes.preferred = attempt.node;
+      if (body === undefined) return this.#onForeignResponse(send, status);
+      this.nodes.preferred = send.node;
       this.#stop();
-      return this.resolve({ body: body as T, sentAt: attempt.sentAt });
+      return this.resolve({ body: body as T, sentAt: send.sentAt });
     }
     const problem = parseProblem(text);
-    if (!problem) return this.#onForeignResponse(attempt, status);
+    if (!problem) return this.#onForeignResponse(send, status);
     this.#unanswered ||= status >= 500 && problem.applied !== "no";
     if (isTransient(problem)) {
       this.#lastProblem = problem;
       // A waiter fails over immediately, to keep its queue position.
       const throttled = status === 429 || (problem.error === "overloaded" && this.request.waitMs === 0);
-      return this.#retry(attempt, problem.detail, throttled ? (problem.retry_after_ms ?? 0) : 0);
+      return this.#retry(send, problem.detail, throttled ? (problem.retry_after_ms ?? 0) : 0);
     }
-    if (status >= 500) this.nodes.avoid(attempt.node);
+    if (status >= 500) this.nodes.avoid(send.node);
     this.#fail(fromProblem(problem, { inDoubt: this.#inDoubt, key: this.request.key }));
   }
 
-  #onForeignResponse(attempt: Attempt, status: number): void {
+  #onForeignResponse(send: Send, status: number): void {
     // A proxy may have forwarded the request, but a 404 means that nothing served it.
     this.#unanswered ||= status !== 404;
     const cause = new ForeignResponse(status);
-    this.#retry(attempt, cause.message);
+    this.#retry(send, cause.message);
     if (status < 502 || status > 504) this.#giveUp(cause);
   }
 
-  #retry(attempt: Attempt, failure: string, delayMs = 0): void {
-    this.#lastFailure = `${this.nodes.url(attempt.node)}: ${failure}`;
-    this.nodes.avoid(attempt.node);
+  #retry(send: Send, failure: string, delayMs = 0): void {
+    this.#lastFailure = `${this.nodes.url(send.node)}: ${failure}`;
+    this.nodes.avoid(send.node);
     if (this.nodes.closed) return this.#giveUp();
-    if (attempt !== this.#newest) return;
+    if (send !== this.#newest) return;
     const rounds = Math.floor(this.#failures++ / this.nodes.urls.length);
     this.#schedule(Math.max(delayMs, backoffMs(rounds)), () => this.#start());
   }
@@ -205,10 +204,10 @@ export class Call<T> {
     }
   }
 
-  #abandon(attempt: Attempt): void {
+  #abandon(send: Send): void {
     this.#unanswered = true;
-    this.#inFlight.delete(attempt);
-    attempt.abort();
+    this.#inFlight.delete(send);
+    send.abort();
   }
 
   #fail(error: unknown): void {
@@ -219,6 +218,6 @@ export class Call<T> {
   #stop(): void {
     clearTimeout(this.#timer);
     this.request.signal?.removeEventListener("abort", this.#onAbort);
-    for (const attempt of this.#inFlight) this.#abandon(attempt);
+    for (const send of this.#inFlight) this.#abandon(send);
   }
 }

@@ -9,7 +9,7 @@ import { channel } from "node:diagnostics_channel";
 import type { Socket } from "node:net";
 import timers from "node:timers";
 import type { buildConnector } from "undici";
-import { type Attempt, NotSent } from "./attempt.js";
+import { type Send, NotSent } from "./send.js";
 import {
   giveUpFrame,
   GREETING,
@@ -51,7 +51,7 @@ export class Multiplexer {
   }
 
   /** Returns false if the request must use HTTP. */
-  dispatch(request: RequestParts, attempt: Attempt): boolean {
+  dispatch(request: RequestParts, send: Send): boolean {
     if (httpRequests.hasSubscribers) return false;
 
     if (this.#current?.isRetired) {
@@ -59,7 +59,7 @@ export class Multiplexer {
       this.#callsLeft = this.#interval;
       this.#current = undefined;
     }
-    if (this.#current) return this.#current.dispatch(request, attempt);
+    if (this.#current) return this.#current.dispatch(request, send);
 
     if (--this.#callsLeft === 0) {
       const connection = new Connection(this.#url, this.connect, () => this.#open.delete(connection));
@@ -83,7 +83,7 @@ export class Multiplexer {
 class Connection {
   isRetired = false;
   #isConfirmed = false;
-  readonly #calls = new Map<number, Attempt>();
+  readonly #calls = new Map<number, Send>();
   /** The frames for the next packet, by their calls. */
   readonly #unsent = new Map<number, Buffer>();
   readonly #parser = new ResponseParser();
@@ -105,15 +105,15 @@ class Connection {
     return this.#socket !== undefined && !this.#isConfirmed;
   }
 
-  dispatch(request: RequestParts, attempt: Attempt): boolean {
+  dispatch(request: RequestParts, send: Send): boolean {
     if (!this.#isConfirmed || this.#calls.size >= MAX_CALLS) return false;
     const call = (this.#lastCall = (this.#lastCall + 1) >>> 0);
     const frame = requestFrame(call, request);
     if (!frame) return false;
 
-    this.#calls.set(call, attempt);
+    this.#calls.set(call, send);
     this.#enqueue(call, frame);
-    attempt.onRequestStart({ abort: (reason) => this.#abandon(call, reason) });
+    send.onRequestStart({ abort: (reason) => this.#abandon(call, reason) });
     return true;
   }
 
@@ -126,8 +126,8 @@ class Connection {
   close(error: Error): void {
     this.isRetired = true;
     this.#socket?.destroy();
-    for (const [call, attempt] of this.#calls)
-      attempt.onError(this.#unsent.has(call) ? new NotSent(error.message, { cause: error }) : error);
+    for (const [call, send] of this.#calls)
+      send.onError(this.#unsent.has(call) ? new NotSent(error.message, { cause: error }) : error);
     this.#calls.clear();
     this.#unsent.clear();
     this.onClose();
@@ -181,11 +181,11 @@ class Connection {
   }
 
   #abandon(call: number, reason: Error): void {
-    const attempt = this.#calls.get(call);
-    if (!attempt) return;
+    const send = this.#calls.get(call);
+    if (!send) return;
     this.#calls.delete(call);
     if (!this.#unsent.delete(call)) this.#enqueue(call, giveUpFrame(call));
-    attempt.onError(reason);
+    send.onError(reason);
     if (this.isRetired) this.retire();
   }
 }

@@ -5,7 +5,7 @@ import request from "undici/lib/api/api-request.js";
 import buildConnector from "undici/lib/core/connect.js";
 import BareAgent from "undici/lib/dispatcher/agent.js";
 import { messageOf, RingfenceError } from "../common/errors.js";
-import { NotSent } from "./attempt.js";
+import { NotSent } from "./send.js";
 import { Multiplexer } from "./multiplexer.js";
 import type { Settings } from "./settings.js";
 import { isCertificateRejected, type Tls } from "./tls.js";

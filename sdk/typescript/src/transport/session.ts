@@ -107,8 +107,12 @@ export class Session {
       return await Call.send<T>(this.nodes, request);
     } catch (error) {
       if (!(await this.replaceToken(error, sent))) throw error;
-      const renewed = { ...headers, ...this.headers(path) };
-      return Call.send<T>(this.nodes, { ...request, headers: renewed, inDoubt: (error as ApiError).inDoubt });
+      const refreshed = { ...headers, ...this.headers(path) };
+      return Call.send<T>(this.nodes, {
+        ...request,
+        headers: refreshed,
+        inDoubt: (error as ApiError).inDoubt,
+      });
     }
   }
 }

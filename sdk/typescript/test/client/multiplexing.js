@@ -8,7 +8,7 @@ import { connect, createServer } from "node:net";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { createServer as createTlsServer } from "node:tls";
-import { Attempt, NotSent } from "../../dist/transport/attempt.js";
+import { Send, NotSent } from "../../dist/transport/send.js";
 import { GREETING, giveUpFrame, ResponseParser } from "../../dist/transport/frames.js";
 import { Multiplexer } from "../../dist/transport/multiplexer.js";
 import { until } from "../support/wait.js";
@@ -124,11 +124,11 @@ describe("a busy client", { concurrency: true, timeout: 120_000 }, () => {
     const multiplexer = new Multiplexer(url, ({ hostname, port }, done) => {
       const socket = connect(port, hostname, () => done(null, socket));
     });
-    const [attempt, request] = [new Attempt(0), { method: "POST", path: "/v1/poke", headers: {} }];
-    const response = attempt.send(() => {});
+    const [send, request] = [new Send(0), { method: "POST", path: "/v1/poke", headers: {} }];
+    const response = send.start(() => {});
 
     await until("the connection takes the write", () => {
-      const isTaken = Array.from({ length: 33 }).some(() => multiplexer.dispatch(request, attempt));
+      const isTaken = Array.from({ length: 33 }).some(() => multiplexer.dispatch(request, send));
       if (isTaken) multiplexer.close();
       return isTaken;
     });

@@ -5,7 +5,7 @@ import { text } from "node:stream/consumers";
 import { describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { guardFetch } from "ringfence";
-import { RunCopies, StepCopies } from "../../dist/request/copies.js";
+import { RunOrder, StepOrder } from "../../dist/request/order.js";
 import { expandPositions } from "../support/positions.js";
 
 const POSITION = "Ringfence-Read-Position";
@@ -18,11 +18,11 @@ const newLease = () => ({ headers: () => ({}) });
  * and `@step` can follow. `REPLAY` starts the next attempt, which replays all steps.
  */
 function newWriters(script) {
-  let copies = new RunCopies();
+  let copies = new RunOrder();
   const [open, steps, shared] = [[], new Map(), []];
   for (const event of script.split(", ")) {
     const [, kind, staysOpen, path = "/doc/1", name] = /^(\w+)(\+)?(?: (\/\S*))?(?: @(\w+))?$/.exec(event);
-    if (name && !steps.has(name)) steps.set(name, new StepCopies());
+    if (name && !steps.has(name)) steps.set(name, new StepOrder());
     const [url, step, resource] = [
       `http://shop.test${path}`,
       steps.get(name),
@@ -34,7 +34,7 @@ function newWriters(script) {
     } else if (kind === "END") {
       open.shift()();
     } else if (kind === "REPLAY") {
-      copies = new RunCopies();
+      copies = new RunOrder();
       for (const { events } of steps.values()) for (const each of events) copies.replay(each);
     } else {
       const write = copies.beginWrite(url, kind, 1, step);
@@ -180,7 +180,10 @@ describe("the tasks of a run", () => {
     const send = guardFetch(newLease(), { fetch });
     const [read, save] = [{}, { method: "PUT" }].map((init) => () => send("http://shop.test/doc/1", init));
     for (const request of [read, read, save]) assert.ok((await request()).ok);
-    assert.match((await (await save()).json()).detail, /^doc\/1 changed; the run has read .* twice.*retryOnConflict/);
+    assert.match(
+      (await (await save()).json()).detail,
+      /^doc\/1 changed; the run has read .* twice.*retryOnConflict/,
+    );
   });
 });
 

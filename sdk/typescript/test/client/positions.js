@@ -175,7 +175,7 @@ describe("an agent's creation whose response was lost and not stored", () => {
       return request.init.headers.get("Ringfence-Read-Position");
     };
     send("POST");
-    call.latest.noteEarlierCopy({
+    call.latest.noteEarlierSend({
       headers: new Headers({ "Ringfence-Read-Position": expand("A1,writer=W1") }),
     });
     assert.equal(send("PATCH"), expand("A1,writer=W1"));

@@ -28,7 +28,7 @@ const joined = (names, position) =>
   expand(names.map((name) => `${name}=${position},${name};7=${position}`).join());
 
 function checkEvents({ events }) {
-  const [reads, renewed, writers] = [new RememberedReads(), new Map(), []];
+  const [reads, refreshed, writers] = [new RememberedReads(), new Map(), []];
   const readers = { main: new Reader(), other: new Reader() };
   const named = (text) =>
     String(text).replace(
@@ -42,9 +42,9 @@ function checkEvents({ events }) {
       reads.noteRead(origin, event.path, header(event.read));
       reader.actions.noteRead(urlOf(origin, event.path));
       reader.actions.noteShown(urlOf(origin, event.path), [...header(event.read).direct.keys()]);
-      for (const renewal of reader.renew(directReads(header(event.read)))) renewed.set(...renewal);
+      for (const reread of reader.refresh(directReads(header(event.read)))) refreshed.set(...reread);
     } else if (event.save) {
-      assert.deepEqual(mapValues(reads.save(reader, renewed), named), mapValues(event.save, expand));
+      assert.deepEqual(mapValues(reads.save(reader, refreshed), named), mapValues(event.save, expand));
     } else if (event.replay) {
       reader.actions.replay(event.replay);
     } else if ("restore" in event) {
@@ -132,7 +132,7 @@ describe("the remembered reads of a run", () => {
       else assert.equal(String(header(vector.parse)), expand(vector.header));
     });
 
-  it("renews a resource only for the function that has it in `rereads`", async () => {
+  it("refreshes a resource only for the function that has it in `rereads`", async () => {
     const { lease, fetch, sent } = service(read("doc/1=A1"), conflict(), read("doc/1=A2"), read("doc/1=A3"));
     const shared = guardFetch(lease, { fetch });
     await shared(DOC);

@@ -91,7 +91,7 @@ export function unguardedFailure(
 }
 
 export function unknownWrite(ledger: Ledger, entry: HistoryEntry, state: AttemptState): OutcomeUnknown {
-  // A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
+  // A guard can rule out a late request only once a takeover has fenced the attempt that sent it.
   if (!entry.target || entry.operation || state.leftUnknown.has(entry.number))
     return needsPerson(ledger, entry);
   return new OutcomeUnknown(

@@ -21,11 +21,11 @@ export const DIRECT_VERSION = "d";
 export const OLDEST = "o";
 /** A job, a service and the conversation's writer ID there. Without fields, it ends the use of earlier IDs. */
 export const WRITER = "i";
-/** The path of a write, which outdates the copies of the paths above it. */
+/** The path of a write, which outdates the reads of the paths above it. */
 export const WRITTEN = "b";
 /** The path of a write, its route's resource, and the resources that it has changed, joined by `=`. */
 export const CHANGED = "m";
-/** The path of a PUT that has passed although its copy counted as outdated. */
+/** The path of a PUT that has passed although its read counted as outdated. */
 export const SAVED = "e";
 /** Starts a receipt without fields, which shows the state of a call that was not applied. */
 export const TOLD = "t";

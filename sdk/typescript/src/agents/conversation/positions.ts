@@ -118,8 +118,8 @@ export class Positions {
       else if (kind === DIRECT_VERSION) this.#versions.set(fields.slice(0, 2).join(), value);
       else if (kind === WRITTEN) this.#actions.noteWrite(urlOf("", fields[0]));
       else if (kind === CHANGED) this.#noteChanges(...fields);
-      else if (kind === READ) this.#noteCopy(fields[1], fields[0]);
-      else if (kind === SAVED) this.#noteCopy(fields[0]);
+      else if (kind === READ) this.#noteVersion(fields[1], fields[0]);
+      else if (kind === SAVED) this.#noteVersion(fields[0]);
       // A chat that copied these from job to job would never get past an old change.
       else if (kind === OLDEST && job === this.#job) this.#add(service, value);
       else if (kind === WRITER && !job) this.#loseWriter();
@@ -135,10 +135,14 @@ export class Positions {
   }
 
   #noteChanges(path: string, subject: string, changed: string): void {
-    this.#actions.noteChanges(urlOf("", path), { subject, changed: changed.split("=").filter(Boolean) }, false);
+    this.#actions.noteChanges(
+      urlOf("", path),
+      { subject, changed: changed.split("=").filter(Boolean) },
+      false,
+    );
   }
 
-  #noteCopy(path: string, resource?: string): void {
+  #noteVersion(path: string, resource?: string): void {
     const url = urlOf("", path);
     if (resource !== undefined) this.#resources.set(url, resource);
     this.#actions.noteRead(url);
@@ -195,7 +199,7 @@ export class Positions {
     return this.#actions.isOutdated(urlOf("", path));
   }
 
-  /** Returns the resources that the conversation has changed since it read its copy of a path. */
+  /** Returns the resources that the conversation has changed since its read of a path. */
   outdatedResources(path: string): string[] {
     return this.#actions.outdatedResources(urlOf("", path), this.#resources.get(urlOf("", path)));
   }

@@ -32,10 +32,10 @@ export class Reads {
   async run(call: Call, versions: Versions, work: () => unknown): Promise<Outcome> {
     const reading = new Reading(call.tool);
     const read = await this.turns.take(async ({ peers }) => {
-      const start = await this.worker.mark();
+      const start = await this.worker.takePosition();
       try {
         const output = await observers.run(reading, work);
-        const end = await this.worker.mark();
+        const end = await this.worker.takePosition();
         return { output, peers, start, end, rereads: this.#noteRereads(versions, reading) };
       } catch (error) {
         this.#noteFailure(call, versions, reading);

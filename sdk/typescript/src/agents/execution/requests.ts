@@ -197,7 +197,7 @@ class Write {
   readonly #service: string;
   readonly #ownPositions: PositionHeader;
   readonly #path: string;
-  /** Whether the write's copy may be older than the conversation's own action, which it would undo. */
+  /** Whether the write's read may be older than the conversation's own action, which it would undo. */
   readonly #isNewWriter: boolean;
   /** The resources for which that is known. */
   readonly #outdated: string[];
@@ -245,14 +245,14 @@ class Write {
     return sources.find((path) => path === pathOf(this.request.url)) ?? sources.at(-1);
   }
 
-  /** Takes note of the resources that the write has changed, from its response or a stored copy. */
+  /** Takes note of the resources that the write has changed, from its response or a stored one. */
   noteChanges(response: Pick<Response, "headers">): void {
     const { subject, changed } = changesIn(response);
     if (changed) this.call.advance([receiptOf(CHANGED, this.#path, subject, changed.join("="))]);
   }
 
-  /** Continues from a copy that has taken effect in place of this write, as from a replay. */
-  noteEarlierCopy(written: Pick<Response, "headers">): void {
+  /** Continues from an earlier send that has taken effect in place of this write, as from a replay. */
+  noteEarlierSend(written: Pick<Response, "headers">): void {
     const received = positionsIn(written.headers);
     this.call.advance(this.call.positions.receiptsOf(this.#service, this.#positions, received, true));
     this.noteChanges(written);

@@ -349,7 +349,7 @@ async function resultOf(work: () => unknown, writing: Writing): Promise<Result> 
     return output instanceof Notice ? { notice: output.text } : { output };
   } catch (error) {
     if (!(error instanceof AlreadyWritten && writing.isGuarded)) throw error;
-    if (error.written) writing.latest?.noteEarlierCopy(error.written);
+    if (error.written) writing.latest?.noteEarlierSend(error.written);
     return withoutResult();
   }
 }

@@ -58,7 +58,7 @@ export class Link {
     }
   }
 
-  /** Resolves after the first attempt or a short wait, and keeps trying until it succeeds. */
+  /** Resolves after the first try or a short wait, and keeps trying until it succeeds. */
   connectInBackground(): Promise<void> {
     return new Promise((resolve) => {
       setTimeout(resolve, STARTUP_WAIT_MS).unref();
@@ -72,7 +72,7 @@ export class Link {
     await this.#connecting;
   }
 
-  async #retry(onAttempt: () => void): Promise<void> {
+  async #retry(onTry: () => void): Promise<void> {
     const { signal } = this.#stop;
     let reported: string | undefined;
     while (!signal.aborted) {
@@ -84,7 +84,7 @@ export class Link {
         }
         reported = messageOf(error);
       } finally {
-        onAttempt();
+        onTry();
       }
       await sleep(RETRY_INTERVAL_MS, undefined, { signal, ref: false }).catch(() => undefined);
     }

@@ -28,7 +28,7 @@ export const ENDINGS = [
   "tokendigest",
   "tokenhash",
 ];
-/** The exceptions: tokens that mark a position in a list or identify a request, and give no access. */
+/** The exceptions: tokens that name a position in a list or identify a request, and give no access. */
 export const PUBLIC_ENDINGS = [
   "backwardtoken",
   "clientrequesttoken",

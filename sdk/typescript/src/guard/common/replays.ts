@@ -64,8 +64,8 @@ function segmentsOf(text: string): string[] {
 export function isConfidential({ status, headers, body }: GuardResponse, ignoresNoStore = false): boolean {
   if (status >= 400 || body.length === 0) return false;
   const directives = headers.flatMap(([name, value]) => (name === "cache-control" ? value.split(",") : []));
-  const isMarked = directives.some((each) => each.trim().toLowerCase() === "no-store");
-  return (isMarked && !ignoresNoStore) || hasCredential(body);
+  const isNoStore = directives.some((each) => each.trim().toLowerCase() === "no-store");
+  return (isNoStore && !ignoresNoStore) || hasCredential(body);
 }
 
 export function storedHeaders(

@@ -1,6 +1,6 @@
 /**
  * By default, Bluebird runs all due callbacks in the asynchronous context of the first. An agent's statement would then
- * lose its mark, and a person's could get one.
+ * lose its tag, and a person's could get one.
  */
 import { AsyncResource } from "node:async_hooks";
 import { loadedModules } from "../common/modules.js";

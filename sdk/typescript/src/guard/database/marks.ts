@@ -1,6 +1,6 @@
 /**
- * The comment that marks the statements of an agent's request. The database rejects a marked change of a protected
- * row unless its transaction has an admitted write. A wrong mark therefore causes an error, and never moves a statement.
+ * The comment that tags the statements of an agent's request. The database rejects a tagged change of a protected
+ * row unless its transaction has an admitted write. A wrong tag therefore causes an error, and never moves a statement.
  */
 import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import { createHash } from "node:crypto";
@@ -21,12 +21,12 @@ const HANDLERS = [
 ];
 
 /** The owner of the statements in an asynchronous context. */
-export interface Mark {
+export interface Tag {
   /** It is asked for each statement, because a request can authenticate late, and its context can outlive it. */
   isSet(): boolean;
-  /** Sees the error of a marked statement before its caller does. */
+  /** Sees the error of a tagged statement before its caller does. */
   onError?(this: void, error: unknown): void;
-  /** Sees the text of a marked statement. */
+  /** Sees the text of a tagged statement. */
   onStatement?(text: string): void;
   /** Sees the statements of a person's handler. */
   commits?: CommitCount;
@@ -42,19 +42,19 @@ interface Config {
 
 type Driver = { Client?: { prototype: object }; Pool?: { prototype: object } };
 
-const marks = new AsyncLocalStorage<Mark | undefined>();
+const tags = new AsyncLocalStorage<Tag | undefined>();
 const patched = new WeakSet<object>();
 /** The texts of each client's named statements, because a later call may have only the name. */
 const texts = new WeakMap<object, Map<string, string>>();
 
-export function withMark<T>(mark: Mark | undefined, work: () => T): T {
-  return marks.getStore() === mark ? work() : marks.run(mark, work);
+export function withTag<T>(tag: Tag | undefined, work: () => T): T {
+  return tags.getStore() === tag ? work() : tags.run(tag, work);
 }
 
-/** Returns the mark that a statement would get now. */
-export function activeMark(): Mark | undefined {
-  const mark = marks.getStore();
-  return mark?.isSet() ? mark : undefined;
+/** Returns the tag that a statement would get now. */
+export function activeMark(): Tag | undefined {
+  const tag = tags.getStore();
+  return tag?.isSet() ? tag : undefined;
 }
 
 /** Patches the pool's copy of `pg`, and every other one that is loaded, because an ORM can bring its own. */
@@ -70,7 +70,7 @@ export function patchDrivers(pool: Pool): void {
 }
 
 /** Makes a query object call its listeners in the present context, and not in that of its connection. */
-export function keepContext(object: object, onError?: Mark["onError"]): void {
+export function keepContext(object: object, onError?: Tag["onError"]): void {
   const members = object as Record<string, unknown>;
   for (const name of HANDLERS) {
     if (typeof members[name] !== "function") continue;
@@ -80,7 +80,7 @@ export function keepContext(object: object, onError?: Mark["onError"]): void {
 
 type Replacement = (client: object, parameters: unknown[], original: Send) => unknown;
 
-/** The original runs without a mark, because a connection keeps the context that has opened it. */
+/** The original runs without a tag, because a connection keeps the context that has opened it. */
 function patch(prototype: object | undefined, replacements: Record<string, Replacement>): void {
   if (!prototype || patched.has(prototype)) return;
   patched.add(prototype);
@@ -90,7 +90,7 @@ function patch(prototype: object | undefined, replacements: Record<string, Repla
   for (const [name, replacement] of Object.entries(replacements)) {
     const method = methods[name]!;
     methods[name] = function (this: object, ...parameters) {
-      return replacement(this, parameters, (...call) => withMark(undefined, () => method.apply(this, call)));
+      return replacement(this, parameters, (...call) => withTag(undefined, () => method.apply(this, call)));
     };
   }
 }
@@ -102,17 +102,17 @@ function connect(_target: object, parameters: unknown[], original: Send): unknow
 function query(client: object, [given, ...rest]: unknown[], original: Send): unknown {
   // The driver has its own error for a missing query.
   if (!given) return original(given, ...rest);
-  const [config, mark] = [given as string | Config, activeMark()];
-  const onError = mark?.onError;
+  const [config, tag] = [given as string | Config, activeMark()];
+  const onError = tag?.onError;
 
   if (typeof config !== "string") {
-    if (config.submit && mark) keepContext(config, onError);
+    if (config.submit && tag) keepContext(config, onError);
     const hasCallback = rest.some((parameter) => typeof parameter === "function");
     if (!config.submit && config.callback && !hasCallback) rest = [rest[0], config.callback];
   }
-  const onResult = marks.getStore()?.commits?.note(client, typeof config === "string" ? config : config.text);
+  const onResult = tags.getStore()?.commits?.note(client, typeof config === "string" ? config : config.text);
   const result = original(
-    rewritten(client, config, mark !== undefined),
+    rewritten(client, config, tag !== undefined),
     ...rest.map((parameter) => inContext(parameter, onError, onResult)),
   ) as Partial<Promise<unknown>> | undefined;
 
@@ -127,7 +127,7 @@ function query(client: object, [given, ...rest]: unknown[], original: Send): unk
 /** A busy pool calls back in the context that has released a connection, which is that of another request. */
 function inContext(
   parameter: unknown,
-  onError?: Mark["onError"],
+  onError?: Tag["onError"],
   onResult?: (result: unknown) => void,
 ): unknown {
   if (typeof parameter !== "function") return parameter;
@@ -139,18 +139,18 @@ function inContext(
   };
 }
 
-function rewritten(client: object, config: string | Config, isMarked: boolean): string | Config {
+function rewritten(client: object, config: string | Config, isTagged: boolean): string | Config {
   const text = typeof config === "string" ? config : textOf(client, config);
   if (typeof text !== "string") return config;
-  if (isMarked) marks.getStore()?.onStatement?.(text);
-  if (typeof config === "string") return isMarked ? COMMENT + text : config;
+  if (isTagged) tags.getStore()?.onStatement?.(text);
+  if (typeof config === "string") return isTagged ? COMMENT + text : config;
 
   // A prepared statement keeps its text, so it needs a second name. PostgreSQL compares only 63 bytes of a name.
-  const name = isMarked && config.name && createHash("sha256").update(config.name).digest("base64url");
-  const changes = isMarked ? { text: COMMENT + text, ...(name && { name: `ringfence_${name}` }) } : { text };
+  const name = isTagged && config.name && createHash("sha256").update(config.name).digest("base64url");
+  const changes = isTagged ? { text: COMMENT + text, ...(name && { name: `ringfence_${name}` }) } : { text };
   if (config.submit) {
     // The caller listens to a cursor or a stream itself, so it cannot be copied.
-    if (isMarked) Object.assign(config.cursor ?? config, changes);
+    if (isTagged) Object.assign(config.cursor ?? config, changes);
     return config;
   }
   if (changes.text === config.text) return config;

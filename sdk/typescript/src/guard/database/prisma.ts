@@ -1,11 +1,11 @@
 /**
  * Prisma collects the queries and transactions of one tick, and sends them all in the asynchronous context of the
- * first. A person's write would then get an agent's mark, or an agent's would lose it. So each marked context gets its
+ * first. A person's write would then get an agent's tag, or an agent's would lose it. So each tagged context gets its
  * own batch loader, which schedules its own tick.
  */
 import { debugGuard } from "../common/diagnostics.js";
 import { loadedModules } from "../common/modules.js";
-import { type Mark, activeMark } from "./marks.js";
+import { type Tag, activeMark } from "./marks.js";
 
 interface Loader {
   constructor: new (options: object) => Loader;
@@ -30,7 +30,7 @@ const EMPTY_SCHEMA = {
 };
 
 /** Each context's loader for each of the application's. */
-const loaders = new WeakMap<Mark, Map<Loader, Loader>>();
+const loaders = new WeakMap<Tag, Map<Loader, Loader>>();
 const patched = new WeakSet<object>();
 
 /** Patches each loaded runtime. A client that is generated into an `output` directory has its own copy. */
@@ -57,11 +57,11 @@ export function separateBatches(client: object): void {
 
   const { request } = prototype;
   prototype.request = function (query) {
-    const mark = activeMark();
-    if (!mark) return request.call(this, query);
+    const tag = activeMark();
+    if (!tag) return request.call(this, query);
 
-    if (!loaders.has(mark)) loaders.set(mark, new Map());
-    const own = loaders.get(mark)!;
+    if (!loaders.has(tag)) loaders.set(tag, new Map());
+    const own = loaders.get(tag)!;
     if (!own.has(this)) own.set(this, new this.constructor(this.options));
     return request.call(own.get(this)!, query);
   };

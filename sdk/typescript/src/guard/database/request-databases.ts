@@ -3,7 +3,7 @@ import type { ClientBase, Pool, PoolClient } from "pg";
 import { logError } from "../../common/log.js";
 import { debugGuard } from "../common/diagnostics.js";
 import { unnamed, withoutLeftovers } from "./leftovers.js";
-import { withMark } from "./marks.js";
+import { withTag } from "./marks.js";
 import { overlay, poolView } from "./pool.js";
 import { separateBatches } from "./prisma.js";
 import { type Send, withConventions } from "./queries.js";
@@ -38,7 +38,7 @@ export class Binding {
 
   /** Runs a hook of the handler's last commit now, or else if and when the guard commits. It writes as a person does. */
   afterCommit(hook: () => unknown, onRollback?: () => unknown): unknown {
-    if (this.isDurable()) return withMark(undefined, hook);
+    if (this.isDurable()) return withTag(undefined, hook);
     this.committed
       .then((isCommitted) => (isCommitted ? hook() : onRollback?.()))
       .catch((cause) => logError(new Error("ringfence: an after-commit hook failed", { cause })));

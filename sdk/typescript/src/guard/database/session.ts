@@ -8,7 +8,7 @@ import { literal } from "./calls.js";
 import { CommitGroup } from "./commit-group.js";
 import { asRejection, isFailedNowait, isServerError, isSetupError, raisedRefusal } from "./database.js";
 import { Listeners, unnamed } from "./leftovers.js";
-import { keepContext, withMark } from "./marks.js";
+import { keepContext, withTag } from "./marks.js";
 import { overlay, sharedConnection } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
 import { asRole } from "./roles.js";
@@ -351,7 +351,7 @@ export class Session {
     let commit;
     try {
       this.#autocommit.precede("COMMIT");
-      commit = await withMark(undefined, () => committer.prepare());
+      commit = await withTag(undefined, () => committer.prepare());
     } catch (error) {
       const rejection = asRejection(error, this.attempt);
       this.#rejection ??= rejection;
@@ -364,7 +364,7 @@ export class Session {
 
     this.isDurable = commit !== undefined;
     try {
-      if (commit) await withMark(undefined, commit);
+      if (commit) await withTag(undefined, commit);
       else await this.send(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`);
     } catch (error) {
       // The connection may have no transaction now, and a further statement would commit unchecked.
@@ -420,10 +420,10 @@ export class Session {
     return this.#watch([query, ...rest], send) as Promise<unknown>;
   }
 
-  /** Only the statements of other connections need a mark. */
+  /** Only the statements of other connections need a tag. */
   #watch(parameters: [Query, ...unknown[]], send: Method): unknown {
     if (isSubmittable(parameters[0])) keepContext(parameters[0]);
-    return watchingErrors(parameters, (...call) => withMark(undefined, () => send(...call)), this.#noteError);
+    return watchingErrors(parameters, (...call) => withTag(undefined, () => send(...call)), this.#noteError);
   }
 
   /** Fails the write, and returns the error. */

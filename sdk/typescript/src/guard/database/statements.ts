@@ -122,12 +122,12 @@ function endOf(delimiter: string, sql: string, start: number): number {
 
 /** Block comments nest in PostgreSQL. */
 function endOfComment(sql: string, start: number): number {
-  const marks = /\/\*|\*\//g;
-  marks.lastIndex = start;
+  const delimiters = /\/\*|\*\//g;
+  delimiters.lastIndex = start;
   let depth = 1;
-  for (let match; (match = marks.exec(sql));) {
+  for (let match; (match = delimiters.exec(sql));) {
     depth += match[0] === "/*" ? 1 : -1;
-    if (depth === 0) return marks.lastIndex;
+    if (depth === 0) return delimiters.lastIndex;
   }
   return sql.length;
 }

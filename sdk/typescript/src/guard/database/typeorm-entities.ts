@@ -22,7 +22,7 @@ export interface EntityOptions {
   show?: string[];
   /** The columns that get a new value in each run of a handler. An approval does not bind their values. */
   generated?: string[];
-  /** The timestamps and booleans that mark a row as deleted, besides each `@DeleteDateColumn`. */
+  /** The timestamps and booleans that flag a row as deleted, besides each `@DeleteDateColumn`. */
   softDelete?: string[];
 }
 

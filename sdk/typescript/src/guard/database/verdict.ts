@@ -184,6 +184,6 @@ export function summaryMembers({
 /** Returns the members that a client copies from a preview or a rejection to request an approval. */
 export function claimMembers({ further, checkPositions, positions, disregardsIndependent }: Attempt): object {
   // Without this item, the receipt of any change would supersede the approval.
-  const mark = disregardsIndependent ? ",disregards=independent" : "";
-  return checkPositions && positions ? { ...further, read_positions: positions + mark } : { ...further };
+  const suffix = disregardsIndependent ? ",disregards=independent" : "";
+  return checkPositions && positions ? { ...further, read_positions: positions + suffix } : { ...further };
 }

@@ -1,5 +1,5 @@
 /**
- * The check of undeclared routes in Express, and the mark of its requests.
+ * The check of undeclared routes in Express, and the tag of its requests.
  * Any middleware can authenticate, and any can serve the write, so the
  * check precedes each of them. Express has no public hook for that, but all of them run through one class.
  */
@@ -9,7 +9,7 @@ import { type Route, answerIfUndeclared, isGuarded, routerOf } from "./lookups.j
 import { sendResponse } from "../common/held.js";
 import { ownerOf } from "../common/modules.js";
 import { encodeRejection } from "../common/response.js";
-import { withMark } from "../database/marks.js";
+import { withTag } from "../database/marks.js";
 import { lookupMethods } from "../route/lookup.js";
 import { RefusedLookups } from "../route/refused-lookups.js";
 import { RequestMark } from "../route/request-marks.js";
@@ -96,8 +96,8 @@ function patchLayers(layer: object | undefined): void {
         return next?.(error);
       }
     }
-    // Each layer sets the mark again, because middleware can call `next` in another request's context.
-    return withMark(RequestMark.find(req), () => handle.call(this, req, res, next));
+    // Each layer sets the tag again, because middleware can call `next` in another request's context.
+    return withTag(RequestMark.find(req), () => handle.call(this, req, res, next));
   };
 }
 

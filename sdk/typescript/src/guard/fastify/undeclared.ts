@@ -1,10 +1,10 @@
 /**
- * The check of undeclared routes in Fastify, and the mark of its requests. The check follows all hooks, because any of
+ * The check of undeclared routes in Fastify, and the tag of its requests. The check follows all hooks, because any of
  * them may authenticate.
  */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
 import { encodeRejection } from "../common/response.js";
-import { withMark } from "../database/marks.js";
+import { withTag } from "../database/marks.js";
 import { RequestMark } from "../route/request-marks.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
 import { prependHook, rootOf, wrapHandlers } from "./patches.js";
@@ -15,7 +15,7 @@ export const DECLARED = Symbol("ringfence.declared");
 
 export function checkUndeclared(app: FastifyInstance, undeclared: UndeclaredRoutes): void {
   prependHook(rootOf(app), (request: FastifyRequest, reply: FastifyReply, done: () => void) =>
-    withMark(RequestMark.of(request.raw, request, reply.raw).claim(undeclared, request), done),
+    withTag(RequestMark.of(request.raw, request, reply.raw).claim(undeclared, request), done),
   );
 
   wrapHandlers(rootOf(app), (handler) => (request, reply) => {
@@ -24,6 +24,6 @@ export function checkUndeclared(app: FastifyInstance, undeclared: UndeclaredRout
     const rejection = isUndeclared && undeclared.check(request, request);
     if (rejection) return void send(reply, encodeRejection(rejection));
     // A hook can call `done` in another request's context.
-    return withMark(RequestMark.find(request), () => handler(request, reply));
+    return withTag(RequestMark.find(request), () => handler(request, reply));
   });
 }

@@ -4,7 +4,7 @@ import { changeHeaders } from "../protection/caching.js";
 import { addVersion, readEtag } from "../protection/etags.js";
 import type { ReadOptions } from "../route/position-options.js";
 import type { RouteTable } from "../table.js";
-import { headOf, markedOf } from "./positions.js";
+import { headOf, taggedOf } from "./positions.js";
 import { contextOf } from "./undeclared.js";
 
 /** Wraps `fetch`, because middleware that was added earlier may load the row. */
@@ -24,7 +24,7 @@ export function tagReads<E extends Env>(
     const { engine, accounts } = table.guard;
     const head = headOf(request);
     const isAgent = () => accounts.getsVersion(head.headers, contextOf(request));
-    return readEtag(engine, resource, table.positions.begin(head, markedOf(request, rest[0]))).then(
+    return readEtag(engine, resource, table.positions.begin(head, taggedOf(request, rest[0]))).then(
       async (version) => {
         const response = await fetch(request, ...rest);
         return changeHeaders(response, (headers) => addVersion(response.status, headers, version, isAgent));

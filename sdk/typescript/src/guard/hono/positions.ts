@@ -24,8 +24,8 @@ export function carryPositions<E extends Env>(app: Hono<E>, positions: ReadPosit
     if (!isWanted && !isRead(head.method)) return serve();
 
     arrived.add(request);
-    const marked = markedOf(request, rest[0]);
-    const response = isWanted ? withPosition(positions, head, marked, serve) : (async () => serve())();
+    const tagged = taggedOf(request, rest[0]);
+    const response = isWanted ? withPosition(positions, head, tagged, serve) : (async () => serve())();
     return response
       .then((original) => (isRead(head.method) ? withVary(original) : original))
       .finally(() => arrived.delete(request));
@@ -36,18 +36,18 @@ export function headOf({ method, url, headers }: Request): RequestHead {
   return { method, url, headers: Object.fromEntries(headers) };
 }
 
-/** The server of Node.js has given its own request the mark. */
-export function markedOf(request: Request, env: unknown): object {
+/** The server of Node.js has given its own request the tag. */
+export function taggedOf(request: Request, env: unknown): object {
   return (env as { incoming?: object } | undefined)?.incoming ?? request;
 }
 
 async function withPosition(
   positions: ReadPositions,
   head: RequestHead,
-  marked: object,
+  tagged: object,
   serve: () => Response | Promise<Response>,
 ): Promise<Response> {
-  const arrival = await positions.take(head, marked);
+  const arrival = await positions.take(head, tagged);
   if (arrival instanceof Rejection) {
     const { status, headers, body } = encodeRejection(arrival);
     return new Response(new Uint8Array(body), { status, headers });

@@ -1,11 +1,11 @@
 /**
- * The check of undeclared routes in Hono, and the mark of its requests. Any handler can authenticate or serve the
+ * The check of undeclared routes in Hono, and the tag of its requests. Any handler can authenticate or serve the
  * write, so the check precedes each.
  */
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Context, Env, Hono, MiddlewareHandler } from "hono";
 import { Rejection } from "../common/rejection.js";
-import { withMark } from "../database/marks.js";
+import { withTag } from "../database/marks.js";
 import { LOOKUP_HEADER } from "../route/lookup.js";
 import { RequestMark } from "../route/request-marks.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
@@ -58,32 +58,32 @@ export function checkUndeclared<E extends Env>(
       outgoing?: ServerResponse;
     };
     const headers = incoming?.headers ?? Object.fromEntries(request.headers);
-    const mark = RequestMark.of(
+    const tag = RequestMark.of(
       incoming ?? request,
       { method: request.method, url: request.url, headers },
       outgoing,
     );
-    const markOf = (c: Context) => {
+    const tagOf = (c: Context) => {
       contexts.set(request, c);
-      return mark.claim(undeclared, c);
+      return tag.claim(undeclared, c);
     };
     const match = (method: string, path: string) => {
       const matches = app.router.match(method, path);
-      return markedChain(isWrite(method) ? checkedChain(matches, withCheck) : matches, markOf);
+      return taggedChain(isWrite(method) ? checkedChain(matches, withCheck) : matches, tagOf);
     };
     const response = withMatcher(app, match, () => fetch(request, ...rest));
-    if (!incoming) Promise.resolve(response).then(mark.end, mark.end);
+    if (!incoming) Promise.resolve(response).then(tag.end, tag.end);
     return response;
   };
 }
 
-/** Each handler sets the mark again, because middleware can call `next` in another request's context. */
-function markedChain([handlers, ...values]: Matches, markOf: (c: Context) => RequestMark): Matches {
+/** Each handler sets the tag again, because middleware can call `next` in another request's context. */
+function taggedChain([handlers, ...values]: Matches, tagOf: (c: Context) => RequestMark): Matches {
   const chain = handlers.map(([[handler, declaration], params]): Matches[0][number] => {
-    const marked: MiddlewareHandler = (c, next) =>
-      withMark(markOf(c), () => (handler as MiddlewareHandler)(c, next));
+    const tagged: MiddlewareHandler = (c, next) =>
+      withTag(tagOf(c), () => (handler as MiddlewareHandler)(c, next));
     // The check of another guard must still recognize a guarded route.
-    return [[Object.assign(marked, { __COMPOSED_HANDLER: handler }), declaration], params];
+    return [[Object.assign(tagged, { __COMPOSED_HANDLER: handler }), declaration], params];
   });
   return [chain, ...values];
 }
@@ -101,7 +101,9 @@ function checkedChain(
     // A route such as `/notes/archive` can hide a guarded `/notes/:id`, so only middleware may precede that one.
     const leadsToGuard = guarded && (declaration.method === "ALL" || index >= position - guarded.middleware);
     const followsEndpoint = guarded?.isEndpoint && index > position;
-    return leadsToGuard && !followsEndpoint ? entry : [[withCheck(handler as MiddlewareHandler), declaration], params];
+    return leadsToGuard && !followsEndpoint
+      ? entry
+      : [[withCheck(handler as MiddlewareHandler), declaration], params];
   });
   return [chain, ...values];
 }

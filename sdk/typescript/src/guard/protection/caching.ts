@@ -1,6 +1,7 @@
 /**
- * The headers that keep a shared cache from mixing the reads of people and agents. A person's copy has no position, so
- * an agent that got it could write from old content. A stored copy of an agent would be its response after every 412.
+ * The headers that keep a shared cache from mixing the reads of people and agents. A person's response has no position,
+ * so an agent that got it could write from old content. An agent's stored response would be served again after every
+ * 412.
  */
 import type { OutgoingHttpHeader, ServerResponse } from "node:http";
 

@@ -24,7 +24,7 @@ export interface Inputs<Command> {
 }
 
 /** Returns the form of an input that the guard adds to the command. */
-interface Marks {
+interface Encoders {
   /** For a header of `commandHeaders`. */
   listed: (value: unknown, name: string) => unknown;
   declared: (value: unknown, name: string) => unknown;
@@ -33,15 +33,15 @@ interface Marks {
 }
 
 const plain = (value: unknown) => value;
-const markHeader = (value: unknown, name: string) =>
+const encodeHeader = (value: unknown, name: string) =>
   value && isCredentialHeader(name) ? new Secret(snapshot(value)) : value;
-const CURRENT: Marks = {
-  listed: markHeader,
-  declared: markHeader,
+const CURRENT: Encoders = {
+  listed: encodeHeader,
+  declared: encodeHeader,
   parameter: plain,
   secret: (value) => new Secret(snapshot(value)),
 };
-const EARLIER: Marks = { listed: plain, declared: digested, parameter: digested, secret: digested };
+const EARLIER: Encoders = { listed: plain, declared: digested, parameter: digested, secret: digested };
 
 export async function readCommand<Command, Context>(
   request: GuardRequest,
@@ -71,17 +71,17 @@ export async function readCommand<Command, Context>(
   const { listed, validated } = commandHeaders(request, options);
   const cookies = declared(request.declared?.cookies, options);
   const unreadMembers = members.map((member) => JSON.stringify(member)).sort();
-  const formOf = (marks: Marks, extra: Parameter[], route?: string, undeclared: [string, string][] = []) => {
+  const formOf = (encoders: Encoders, extra: Parameter[], route?: string, undeclared: [string, string][] = []) => {
     const added = {
       headers: objectOf([
-        ...[...validated, ...undeclared].map(([name, value]) => [name, marks.declared(value, name)] as const),
-        ...listed.map(([name, value]) => [name, marks.listed(value, name)] as const),
+        ...[...validated, ...undeclared].map(([name, value]) => [name, encoders.declared(value, name)] as const),
+        ...listed.map(([name, value]) => [name, encoders.listed(value, name)] as const),
       ]),
-      cookies: objectOf(cookies.map(([name, value]) => [name, marks.secret(value)])),
-      unread: members.length > 0 ? marks.secret(unreadMembers) : undefined,
+      cookies: objectOf(cookies.map(([name, value]) => [name, encoders.secret(value)])),
+      unread: members.length > 0 ? encoders.secret(unreadMembers) : undefined,
       route,
     };
-    return extend(json, added, extra, marks);
+    return extend(json, added, extra, encoders);
   };
 
   const all = [...missing, ...unstated];
@@ -159,7 +159,7 @@ function classify<Command, Context>(
   return { missing, unstated };
 }
 
-function extend(command: unknown, inputs: object, extra: Parameter[], { parameter }: Marks): unknown {
+function extend(command: unknown, inputs: object, extra: Parameter[], { parameter }: Encoders): unknown {
   const query = extra.filter(({ source }) => source === "query");
   const params = extra.filter(({ source }) => source !== "query");
   const added = {

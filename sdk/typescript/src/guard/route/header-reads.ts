@@ -25,7 +25,7 @@ export const PURPOSES = words(`
 export const KINDS = words(`
   auth authentication authorization jwt key password secret session signature token`);
 
-/** Returns whether a header describes the caller, the attempt or the message, so that a retry may change it. */
+/** Returns whether a header describes the caller, the send or the message, so that a retry may change it. */
 export function mayVary(header: string): boolean {
   const name = header.replace(/^x-/, "");
   if (NAMES.includes(name) || PREFIXES.some((prefix) => name.startsWith(prefix))) return true;

@@ -11,7 +11,7 @@ import type { Step } from "../database/batch.js";
 import { call } from "../database/calls.js";
 import { CommitCount } from "../database/commit-count.js";
 import { asRejection, isOutage } from "../database/database.js";
-import { withMark } from "../database/marks.js";
+import { withTag } from "../database/marks.js";
 import { DEADLINE_MS, callAlone } from "../database/transactions.js";
 import { type Refusal, type StoredResult, rejectionFor } from "../database/verdict.js";
 import type { Guard } from "../guard.js";
@@ -44,9 +44,9 @@ export class People {
 
   /** Records the route if the request commits twice. The request neither waits for that nor fails with it. */
   countCommits(route: string, request: unknown): void {
-    const mark = RequestMark.find(request);
-    if (!mark || this.#noted.has(route)) return;
-    mark.commits = new CommitCount(() => void withMark(undefined, () => this.#note(route)));
+    const tag = RequestMark.find(request);
+    if (!tag || this.#noted.has(route)) return;
+    tag.commits = new CommitCount(() => void withTag(undefined, () => this.#note(route)));
   }
 
   async #note(route: string): Promise<void> {
@@ -123,7 +123,7 @@ export class People {
   }
 
   #call<T>(step: Step): Promise<T> {
-    return withMark(undefined, () => callAlone<T>(this.guard.engine.pool, step, DEADLINE_MS));
+    return withTag(undefined, () => callAlone<T>(this.guard.engine.pool, step, DEADLINE_MS));
   }
 }
 

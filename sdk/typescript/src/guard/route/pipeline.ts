@@ -120,7 +120,7 @@ export async function serveWrite<Command, Context>(
       protection: isProtected(options) || undefined,
       atomic: options.atomic,
       undecidedRoute,
-      endMark: (RequestMark.find(context) ?? RequestMark.find(request.response?.req))?.end,
+      endTag: (RequestMark.find(context) ?? RequestMark.find(request.response?.req))?.end,
       account,
       request: context,
       resource: operation?.resource ?? resourceOf(request.params, options),

@@ -3,7 +3,7 @@
  * that its write had no effect.
  *
  * The response is that of any other lookup, because a newer replica may already guard the route. That replica's
- * record is then found, and it rejects a copy of the write that arrives after the lookup.
+ * record is then found, and it rejects a send of the write that arrives after the lookup.
  */
 import { debugGuard } from "../common/diagnostics.js";
 import type { Lookups } from "./lookup.js";

@@ -1,6 +1,6 @@
 /**
- * The mark of a request's statements. The server gives each request one, and an adapter then supplies the framework's
- * request, from which the option `agent` tells an agent. A WebSocket's messages have the mark of its handshake.
+ * The tag of a request's statements. The server gives each request one, and an adapter then supplies the framework's
+ * request, from which the option `agent` tells an agent. A WebSocket's messages have the tag of its handshake.
  */
 import { Server as HttpServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { Server as HttpsServer } from "node:https";
@@ -9,7 +9,7 @@ import type { Pool } from "pg";
 import { configureBluebird } from "../database/bluebird.js";
 import type { CommitCount } from "../database/commit-count.js";
 import { isUnguardedChange } from "../database/database.js";
-import { type Mark, patchDrivers, withMark } from "../database/marks.js";
+import { type Tag, patchDrivers, withTag } from "../database/marks.js";
 import { patchPrisma } from "../database/prisma.js";
 import { explainFailure } from "./failed-reads.js";
 import { type RequestHead, type UndeclaredRoutes, isWrite } from "./undeclared.js";
@@ -26,13 +26,13 @@ const guards = new Set<UndeclaredRoutes>();
 const starting = new Set<Pool>();
 let areServersPatched = false;
 
-export class RequestMark implements Mark {
-  /** The marked statements, which show whether a direct read has read every table of its resource. */
+export class RequestMark implements Tag {
+  /** The tagged statements, which show whether a direct read has read every table of its resource. */
   readonly statements = new Set<string>();
   /** The framework's request for each guard that serves it. */
   readonly #claims = new Map<UndeclaredRoutes, unknown>();
   #commits: CommitCount | undefined;
-  #handler: Mark | undefined;
+  #handler: Tag | undefined;
   #isAgent = false;
   #hasEnded = false;
   #hasRejectedChange = false;
@@ -43,7 +43,7 @@ export class RequestMark implements Mark {
     private readonly response: ServerResponse | undefined,
   ) {}
 
-  /** `raw` is the server's request. Without a `response`, the mark lasts until `end`. */
+  /** `raw` is the server's request. Without a `response`, the tag lasts until `end`. */
   static of(raw: object, { method, url, headers }: RequestHead, response?: ServerResponse): RequestMark {
     // An application can load a driver between its guard's start and its first request.
     for (const pool of starting) patchLibraries(pool);
@@ -53,7 +53,7 @@ export class RequestMark implements Mark {
     return byRequest.get(raw)!;
   }
 
-  /** Returns the mark of a server's or a framework's request. */
+  /** Returns the tag of a server's or a framework's request. */
   static find(request: unknown): RequestMark | undefined {
     return byRequest.get(request as object);
   }
@@ -73,8 +73,8 @@ export class RequestMark implements Mark {
     this.#commits = count;
   }
 
-  /** Makes this stand for the mark of an admitted handler. */
-  delegate(handler: Mark | undefined): void {
+  /** Makes this stand for the tag of an admitted handler. */
+  delegate(handler: Tag | undefined): void {
     if (handler !== this) this.#handler = handler;
   }
 
@@ -112,12 +112,12 @@ export class RequestMark implements Mark {
 
     // The function `agent` may send a statement itself.
     const isAgent = () => claims.some(([guard, request]) => guard.isAgent(this.head.headers, request));
-    return (this.#isAgent ||= withMark(undefined, isAgent));
+    return (this.#isAgent ||= withTag(undefined, isAgent));
   }
 }
 
-/** Marks the statements of agents' requests from now on. Returns the function that ends this for one guard. */
-export function markRequests(guard: UndeclaredRoutes, pool: Pool): () => void {
+/** Tags the statements of agents' requests from now on. Returns the function that ends this for one guard. */
+export function tagRequests(guard: UndeclaredRoutes, pool: Pool): () => void {
   if (!areServersPatched) for (const { prototype } of [HttpServer, HttpsServer]) patchServer(prototype);
   areServersPatched = true;
 
@@ -142,18 +142,18 @@ function patchServer(server: object): void {
     if ((event !== "request" && event !== "upgrade") || guards.size === 0) return dispatch();
 
     const [request, output] = parameters as [IncomingMessage, unknown];
-    const mark = RequestMark.of(
+    const tag = RequestMark.of(
       request,
       request,
       event === "request" ? (output as ServerResponse) : undefined,
     );
-    if (event === "upgrade") markEvents(output as Duplex, mark);
-    return withMark(mark, dispatch);
+    if (event === "upgrade") tagEvents(output as Duplex, tag);
+    return withTag(tag, dispatch);
   };
 }
 
-/** The mark outlasts the socket, because the work on a last message can end after it. */
-function markEvents(socket: { emit: Emit }, mark: Mark): void {
+/** The tag outlasts the socket, because the work on a last message can end after it. */
+function tagEvents(socket: { emit: Emit }, tag: Tag): void {
   const { emit } = socket;
-  socket.emit = (...call) => withMark(mark, () => emit.apply(socket, call));
+  socket.emit = (...call) => withTag(tag, () => emit.apply(socket, call));
 }

@@ -18,7 +18,7 @@ const PATH = /^(\/(:\w+|[^/:*?+(){}\\]*))*(\/\*\w+)?$/;
 export const METHODS: Method[] = ["PUT", "PATCH", "POST", "DELETE"];
 const MAX_DEADLINE_MS = 2 ** 31 - 1;
 
-/** These headers can differ between the attempts of one operation, so they are never part of its command. */
+/** These headers can differ between the sends of one write, so they are never part of its command. */
 export const PROTOCOL_HEADER =
   /^((want-)?ringfence-.*|idempotency-key|if-(none-)?match|x-request-id|trace(parent|state)|content-length|connection|host)$/i;
 
@@ -357,7 +357,7 @@ function wrongValue<Command, Context>(options: CommonRouteOptions<Command, Conte
   const varying = options.commandHeaders?.find((name) =>
     /^ringfence-(grant|approval|preview|read-position)$/i.test(name),
   );
-  return varying && `${varying} differs between attempts; remove it from \`commandHeaders\``;
+  return varying && `${varying} differs between retries; remove it from \`commandHeaders\``;
 }
 
 export function resourceOf(

@@ -82,8 +82,8 @@ export interface Change {
   atomic?: boolean;
   /** The name of the route, if its owner has not chosen `atomic`. */
   undecidedRoute?: string;
-  /** Ends the mark of the request's statements. */
-  endMark?: () => void;
+  /** Ends the tag of the request's statements. */
+  endTag?: () => void;
   idleTimeoutMs?: number;
   method?: string;
   route?: string;

@@ -6,13 +6,13 @@ import { FinalRejection, Rejection } from "../common/rejection.js";
 import { type GuardResponse, encodeRejection, withOutcome } from "../common/response.js";
 import { resultOf } from "../database/calls.js";
 import { asRejection } from "../database/database.js";
-import { type Mark, withMark } from "../database/marks.js";
+import { type Tag, withTag } from "../database/marks.js";
 import type { Committer } from "../database/session.js";
 import type { Attempt } from "./attempt.js";
 import type { Outcome, Settings } from "./execution.js";
 import type { OperationRecord, RecordedFailure, Send } from "./records.js";
 
-const AGENT: Mark = { isSet: () => true };
+const AGENT: Tag = { isSet: () => true };
 /** After a commit, only further changes are rejected with these. Another code can be the handler's own. */
 const REJECTED_CHANGES: RejectionCode[] = [
   "action_not_permitted",
@@ -35,7 +35,7 @@ export class PreviewEnd extends Error {
 
 /** Runs the option `prepare`. Its transaction has no admitted write yet, so it cannot change a protected row. */
 export function prepareTransaction(db: ClientBase, { prepare }: Settings, { request }: Attempt): unknown {
-  return prepare && withMark(AGENT, () => prepare(db, request));
+  return prepare && withTag(AGENT, () => prepare(db, request));
 }
 
 export class HandlerCommits implements Committer {

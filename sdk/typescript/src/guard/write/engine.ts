@@ -17,7 +17,7 @@ import {
   isOutage,
   provesRollback,
 } from "../database/database.js";
-import { withMark } from "../database/marks.js";
+import { withTag } from "../database/marks.js";
 import { RequestDatabases } from "../database/request-databases.js";
 import { DEADLINE_MS, type OwnTransaction, callAlone, inBatches } from "../database/transactions.js";
 import type { Attempt } from "./attempt.js";
@@ -77,9 +77,9 @@ export class Engine {
       outcome = undone = undefined;
       const execution = new Execution(db, attempt, this, transaction, committed);
       commits = execution.commits;
-      outcome = await withMark(undefined, () => execution.run(handler));
+      outcome = await withTag(undefined, () => execution.run(handler));
       // The application's transaction function may run hooks after its commit.
-      if (isSuccess(outcome)) attempt.endMark?.();
+      if (isSuccess(outcome)) attempt.endTag?.();
 
       // After a commit, the application's function would run the callbacks of a handler that has no approval.
       if (own && attempt.summary && execution.isUndone) {
@@ -106,7 +106,7 @@ export class Engine {
       );
       outcome = commits?.hasCommitted ? await this.#failCommitted(commits, rejection) : undefined;
       const wasConnected = own !== undefined || transaction?.hasBegun;
-      if (!outcome && wasConnected && !attempt.preview) await this.#restoreMarks(attempt, rejection);
+      if (!outcome && wasConnected && !attempt.preview) await this.#restoreFences(attempt, rejection);
       if (!outcome) throw rejection;
     }
     announce(isSuccess(outcome));
@@ -163,15 +163,15 @@ export class Engine {
       : new Rejection("internal", "the database transaction failed; check the service's log");
   }
 
-  /** The failed transaction took the grant's marks with it, and they must still fence off older holders. */
-  async #restoreMarks(attempt: Attempt, rejection: Rejection): Promise<void> {
+  /** The failed transaction took the grant's fences with it, and they must still fence off older holders. */
+  async #restoreFences(attempt: Attempt, rejection: Rejection): Promise<void> {
     const decision = rejection.code === "outcome_uncertain" ? undefined : rejected(rejection);
     await callAlone(this.pool, this.#afterRollback(attempt, decision), DEADLINE_MS).catch((error) =>
       this.report("failed to store the fence of a failed write", error),
     );
   }
 
-  /** Returns the statement that raises the marks of a grant again, and stores a receipt. */
+  /** Returns the statement that raises the high-water marks of a grant again, and stores a receipt. */
   #afterRollback(attempt: Attempt, decision: Decision | undefined): Step {
     const claims = JSON.stringify(attempt.grant);
     return new OperationRecord(attempt, this.settings).failure("rolled_back", decision, { claims });

@@ -81,7 +81,7 @@ const OTHER_DRIVER =
   "as Prisma, Drizzle and Sequelize, but no other driver, such as postgres.js";
 
 export class Execution {
-  /** Whether the handler's changes have been undone, and the transaction has only marks and a receipt. */
+  /** Whether the handler's changes have been undone, and the transaction has only fences and a receipt. */
   isUndone = false;
   /** The decision of that receipt. */
   decision: Decision | undefined;
@@ -397,7 +397,7 @@ export class Execution {
     return resultOf(rows);
   }
 
-  /** A preview admits propose-only grants, so nothing of it may be committed, not even marks. */
+  /** A preview admits propose-only grants, so nothing of it may be committed, not even fences. */
   async #preview(handler: Handler): Promise<Outcome> {
     let refused: Rejection | undefined;
     await this.#send([["SAVEPOINT ringfence_preview"]]);

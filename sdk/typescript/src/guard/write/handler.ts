@@ -3,7 +3,7 @@ import { HandlerMisuse } from "../common/held.js";
 import type { GuardResponse } from "../common/response.js";
 import { asRejection, isLockTimeout, isUnguardedChange } from "../database/database.js";
 import { Join } from "../database/join.js";
-import { type Mark, withMark } from "../database/marks.js";
+import { type Tag, withTag } from "../database/marks.js";
 import type { Session } from "../database/session.js";
 import type { Attempt } from "./attempt.js";
 import type { Engine } from "./engine.js";
@@ -23,8 +23,8 @@ export interface Usage {
   isUnseen?: boolean;
 }
 
-/** The mark of a handler's statements on other connections. It lasts until the write's transaction has ended. */
-class HandlerMark implements Mark {
+/** The tag of a handler's statements on other connections. It lasts until the write's transaction has ended. */
+class HandlerTag implements Tag {
   /** The error that explains the handler's failure, if one of them has timed out. */
   timeout: Error | undefined;
   hasStatements = false;
@@ -67,8 +67,8 @@ export async function runHandler<Result extends { response: GuardResponse }>(
   const connect = () => (join ?? session).client();
   const binding = databases.bind(request, connect, committed, () => session.isDurable);
 
-  // A queue may have resumed this request in the context of another, so the handler gets a mark of its own.
-  const mark = new HandlerMark(session, committed);
+  // A queue may have resumed this request in the context of another, so the handler gets a tag of its own.
+  const tag = new HandlerTag(session, committed);
   let hasWaited = false;
   const timed = async () => {
     const turn = setImmediate(() => (hasWaited = true));
@@ -78,7 +78,7 @@ export async function runHandler<Result extends { response: GuardResponse }>(
       clearImmediate(turn);
     }
   };
-  const run = () => withMark(mark, () => join?.run(timed) ?? handler());
+  const run = () => withTag(tag, () => join?.run(timed) ?? handler());
   const [result] = await Promise.allSettled([summary ? withoutInnerRoutes(run) : run()]);
   const ended = session.end();
   binding.end();
@@ -89,14 +89,14 @@ export async function runHandler<Result extends { response: GuardResponse }>(
   session.checkMisuse();
   if (result.status === "fulfilled" && result.value.response.status < 400) {
     // The handler may have had a timeout of its own, and have expected it.
-    if (mark.timeout) report("a handler has caught a lock timeout", mark.timeout);
+    if (tag.timeout) report("a handler has caught a lock timeout", tag.timeout);
     session.check();
     const hasSkippedTransaction = binding.handles.size === 0 && !session.hasRead;
-    const isUnseen = hasSkippedTransaction && hasWaited && !mark.hasStatements;
+    const isUnseen = hasSkippedTransaction && hasWaited && !tag.hasStatements;
     return { ...result.value, hasSkippedTransaction, isUnseen };
   }
 
-  if (mark.timeout) throw mark.timeout;
+  if (tag.timeout) throw tag.timeout;
   const reason: unknown = result.status === "rejected" ? result.reason : undefined;
   const isOwnFailure = !(reason instanceof HandlerMisuse) && !asRejection(reason);
   if (isOwnFailure && !summary && !preview) await session.commitAutocommitted();

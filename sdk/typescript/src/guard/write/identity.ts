@@ -8,7 +8,10 @@ import type { Attempt } from "./attempt.js";
 
 /** A command, together with the inputs that it does not account for. */
 export interface Identity {
-  /** Returns it with its credentials marked or in plain text, and with the name of its route and further headers if given. */
+  /**
+   * Returns it with its credentials flagged or in plain text, and with the name of its route and further headers if
+   * given.
+   */
   current(route?: string, undeclared?: [name: string, value: string][]): unknown;
   /** Returns the forms that it had before 0.2.0. */
   earlier(): unknown[];

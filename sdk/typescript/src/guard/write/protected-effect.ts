@@ -38,7 +38,7 @@ export async function performProtected(
     });
   });
   const committed: Promise<boolean> = recorded.then(
-    () => (attempt.endMark?.(), true),
+    () => (attempt.endTag?.(), true),
     () => false,
   );
   return recorded;

@@ -95,8 +95,8 @@ export class OperationRecord {
   ) {}
 
   /**
-   * Raises the marks and checks the attempt, then runs `next`. A permitted attempt locks its key and resource.
-   * `send` must return the rows of these statements first.
+   * Raises the high-water marks and checks the attempt, then runs `next`. A permitted attempt locks its key and
+   * resource. `send` must return the rows of these statements first.
    */
   async begin(send: Send, next: Step): Promise<Verdict> {
     const select = (write: string) => `SELECT verdict::text, handle, current_setting('role') FROM ${write}`;

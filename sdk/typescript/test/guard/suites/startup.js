@@ -54,7 +54,7 @@ export default function startup() {
         ["/a/:id", { action: "*" }, /`action`/],
         ["/a/:id", { retryForMs: 1e12 }, /`retryForMs`/],
         ["/a/:id", { command: { parse() {} } }, /`command` has the wrong type/],
-        ["/a/:id", { commandHeaders: ["Ringfence-Grant"] }, /differs between attempts/],
+        ["/a/:id", { commandHeaders: ["Ringfence-Grant"] }, /differs between retries/],
         ["/a/:id", { form: true, rawBody: true }, /exclude each other/],
       ]) {
         assert.throws(() => routes.put(path, { ...ROUTE, ...options }, save), message);

@@ -14,7 +14,7 @@ interface TextResponse {
 type Controller = Pick<Dispatcher.DispatchController, "abort">;
 
 /** One send to one node. It collects the response itself, because undici's `request` builds a stream for each. */
-export class Attempt implements Dispatcher.DispatchHandler {
+export class Send implements Dispatcher.DispatchHandler {
   readonly sentAt = now();
   readonly #chunks: Buffer[] = [];
   #status = 0;
@@ -25,8 +25,8 @@ export class Attempt implements Dispatcher.DispatchHandler {
 
   constructor(readonly node: number) {}
 
-  /** `dispatch` must pass this attempt to a connection. */
-  send(dispatch: () => void): Promise<TextResponse> {
+  /** `dispatch` must pass this send to a connection. */
+  start(dispatch: () => void): Promise<TextResponse> {
     return new Promise((resolve, reject) => {
       this.#resolve = resolve;
       this.#reject = reject;
