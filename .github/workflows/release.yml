@@ -23,7 +23,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Compare the tag with the packages and the changelog
@@ -49,10 +49,10 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - run: rustup toolchain install
@@ -65,7 +65,7 @@ jobs:
           version=$(docker run --rm ringfence --version | awk 'NR == 1 { print $2 }')
           docker tag ringfence "ringfence:$version"
           docker save "ringfence:$version" | gzip >"target/packages/ringfence-$version-$(uname -m)-image.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: program-${{ runner.arch }}
           path: target/packages/ringfence*
@@ -76,10 +76,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
           node-version: 26
       - run: rustup toolchain install
@@ -91,7 +91,7 @@ jobs:
       - run: pipx run twine check --strict target/packages/*
       - run: npm ci --ignore-scripts && npm pack --pack-destination ../../target/packages
         working-directory: sdk/typescript
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: libraries
           path: target/packages/ringfence*
@@ -105,11 +105,13 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
+          # The checks have artifacts of their own in this run.
+          pattern: "{program-*,libraries}"
           path: dist
           merge-multiple: true
       - name: Write the checksums and the notes
@@ -129,14 +131,15 @@ jobs:
     timeout-minutes: 30
     environment: release
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
+          pattern: "{program-*,libraries}"
           path: target/packages
           merge-multiple: true
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
           node-version: 26
           registry-url: https://registry.npmjs.org

@@ -1,6 +1,7 @@
 """`.ci/run` finds or skips the test vectors and reports failures. Its checks are replaced by a script."""
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -11,6 +12,7 @@ from harness import REPOSITORY
 CHECKS = "cargo setup lints lint-python lint-typescript docs deny test"
 CHECK = """#!/bin/sh
 echo "ran ${0##*/} with vectors ${RINGFENCE_VECTORS:-unset}"
+echo "check: ${0##*/} $*"
 [ "${0##*/}" != "$FAILING" ] && echo "test result: ok. 1 passed"
 """
 
@@ -28,9 +30,9 @@ def ci(tmp_path):
         (clone / "scripts" / name).write_text(CHECK)
         (clone / "scripts" / name).chmod(0o755)
 
-    def run(**env):
+    def run(*part, **env):
         env["PATH"] = f"{clone}/scripts:{os.environ['PATH']}"
-        return subprocess.run([clone / ".ci/run"], env=env, capture_output=True, text=True)
+        return subprocess.run([clone / ".ci/run", *part], env=env, capture_output=True, text=True)
 
     return run
 
@@ -65,3 +67,24 @@ def test_a_failed_run_prints_the_log_of_the_lints(ci, failing, printed):
     assert result.returncode == 1
     assert result.stdout.count(printed) == 1
     assert "all checks passed" not in result.stdout
+
+
+def test_the_jobs_on_github_make_the_checks_of_a_whole_run(ci):
+    def checks(*part: str) -> set[str]:
+        result = ci(*part)
+        assert result.returncode == 0, result.stderr
+        return set(re.findall(r"(?m)^check: (.*)", result.stdout))
+
+    workflow = (REPOSITORY / ".github/workflows/ci.yml").read_text()
+    on_github = set().union(*map(checks, re.findall(r"(?:run: \.ci/run|part:) (\w+)", workflow)))
+
+    suites = re.findall(r"(?m)^(\w+)_tests\(\)", (REPOSITORY / "scripts/test").read_text())
+    parts = {f"test --all {suite}" for suite in suites if suite != "run_basic"}
+    assert on_github == checks() - {"test --all"} | parts
+
+
+@pytest.mark.parametrize(
+    ("part", "failing"), [("lints", "lint-python"), ("lints", "lints"), ("build", "cargo"), ("e2e", "test")]
+)
+def test_a_failed_check_fails_its_part(ci, part, failing):
+    assert ci(part, FAILING=failing).returncode == 1
