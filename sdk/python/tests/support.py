@@ -141,7 +141,7 @@ class _Session(Session):
         request = Sent(f"{call.method} {call.path}", call.body, call.key, self.token)
         return Reply(cast(Cluster, self.nodes).respond(request), 0)
 
-    async def attempt(self, call: Call, node: int, timeout_s: float) -> Reply:
+    async def send_once(self, call: Call, node: int, timeout_s: float) -> Reply:
         return await self.send(call)
 
 

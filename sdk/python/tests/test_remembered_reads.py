@@ -78,7 +78,7 @@ def test_an_invocation_has_a_limit_on_direct_reads(case):
 
 @cases_with("events")
 def test_a_write_has_the_positions_of_its_run(case):
-    reads, readers, renewed, writers = RememberedReads(), {"main": Reader(), "other": Reader()}, {}, {}
+    reads, readers, refreshed, writers = RememberedReads(), {"main": Reader(), "other": Reader()}, {}, {}
 
     def named(text):
         random = r"(?<=writer=)(?!1{32})\w{32}"
@@ -90,10 +90,10 @@ def test_a_write_has_the_positions_of_its_run(case):
             reads.note_read(origin, event["path"], header(event["read"]))
             reader.actions.note_read(url_of(origin, event["path"]))
             reader.actions.note_shown(url_of(origin, event["path"]), header(event["read"]).direct)
-            for each in reader.renew(direct_reads(header(event["read"]))).values():
-                renewed |= each
+            for each in reader.refresh(direct_reads(header(event["read"]))).values():
+                refreshed |= each
         elif "save" in event:
-            saved = {name: named(each) for name, each in reads.save(reader, renewed).items()}
+            saved = {name: named(each) for name, each in reads.save(reader, refreshed).items()}
             assert saved == {name: expand(each) for name, each in event["save"].items()}
         elif "replay" in event:
             reader.actions.replay(event["replay"])

@@ -34,7 +34,7 @@ def test_a_verdict_agrees_with_the_other_clients(case):
 
 
 @pytest.mark.parametrize(("sends", "evidence"), [(1, "rejected"), (2, None)])
-def test_a_rejection_says_nothing_about_a_copy_that_the_transport_has_sent(sends, evidence):
+def test_a_rejection_says_nothing_about_a_resend_by_the_transport(sends, evidence):
     of_httpx, of_requests = response(412), response(412)
     trace = RedirectTrace(of_httpx.request)
     trace.sends, of_httpx.request.extensions["trace"] = sends, trace.blocking

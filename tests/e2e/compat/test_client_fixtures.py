@@ -110,7 +110,7 @@ def test_credentials_grants_and_statements_are_accepted(cluster, make_service, p
 
 @matrix_since("0.1.4")
 @pytest.mark.parametrize("sdk", SDKS)
-def test_an_sdk_skips_the_finished_steps_of_a_strict_job(sdk, cluster, expected, release):
+def test_an_sdk_skips_the_finished_steps_of_a_job(sdk, cluster, expected, release):
     first = release.read_json("sdk-steps.json")[sdk]
     orchestrator = Api(cluster.urls, expected["tokens"]["default"]["orchestrator"])
     assert first["executed"] == ["plain", "nested"]

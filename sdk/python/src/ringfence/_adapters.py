@@ -86,7 +86,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     The threads and tasks of a run conflict with each other, and a task's new read counts only for its own
     retry. If each call has a new task, as with `asyncio.wait_for`, the read counts for the next such write,
-    until the order of requests shows that two tasks may have a copy. The 412 then asks for `rereads`.
+    until the order of requests shows that two tasks may hold a read. The 412 then asks for `rereads`.
 
     Each write gets a new key. If a write gets no response or a 5xx status, an equal request that follows it
     directly is its retry, and gets its key. After another write or under another lease, an equal request
@@ -216,7 +216,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         is_query = self._read_test is not None and _READ in request.headers
         return self._only_reads or is_query or request.method in READS
 
-    def _mark_read(self, request: Any) -> None:
+    def _label_read(self, request: Any) -> None:
         self._check_address(self._lease_if_any(), request)
         request.headers[_READ] = "true"
         if self._only_reads:
@@ -262,7 +262,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         """Add the headers to an httpx request."""
         note_request()
         if self._is_read(request):
-            self._mark_read(request)
+            self._label_read(request)
             began = tick()
             self._note_read(request, (yield request), began)
             return
@@ -341,7 +341,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             block(wait_while_frozen(self._current_lease(), blocking=True))
             self._authorize(request).follow_prepared(request)
         else:
-            self._mark_read(request)
+            self._label_read(request)
         request.register_hook("response", _ReadHook(self))
         request.register_hook("response", [resend_prepared, strip_on_redirect, settle_prepared])
         return request

@@ -64,7 +64,7 @@ class Lease(BaseLease):
         directly, since this call of the function first read. After a 412 or `503 busy`, the function is
         called again, even if it has ignored the status or raised for it. That happens up to 32 times, with
         random pauses of at most 5 s. Any read counts, including a list or a search by POST. The function must
-        decide from its own reads, and not from a copy that it is given.
+        decide from its own reads, and not from a read that it is given.
 
         It reads and writes with `GuardAuth` or `GatewayAuth` of this run, which can be made outside it. Those
         find the call in a context variable, so a thread that the function starts needs
@@ -89,7 +89,7 @@ class Lease(BaseLease):
             WriteRejected: The last call had a conflict. A 412 is final at once if the function has read
                 nothing from that database, or if the position of an earlier step applies.
             OutcomeUnknown: The write may have taken effect.
-            AlreadyWritten: A lost copy of the write has taken effect, and its response cannot be replayed.
+            AlreadyWritten: A lost send of the write has taken effect, and its response cannot be replayed.
             InvalidRequest: The function makes a second write, reads more than 64 resources directly before
                 its write, or calls a step, a run-once function or this method. Also if this is called inside
                 a run-once function or an agent's writing tool. In a step, the error is `StepError`.
@@ -156,7 +156,7 @@ class BaseTakenLease(BaseLease):
     @property
     def attempt(self) -> int:
         """The cluster's number for this attempt, from 1."""
-        return self._state.strict_job.attempt
+        return self._state.held_job.attempt
 
 
 class TakenLease(BaseTakenLease, Lease):
@@ -213,7 +213,7 @@ class TakenLease(BaseTakenLease, Lease):
             WriteLost: A restore of a service's database has lost a write of the job.
             Busy: The history is full, with 20,000 steps and writes.
         """
-        return block(run_step(self._state.strict_job, name, undoes, function, args, kwargs))
+        return block(run_step(self._state.held_job, name, undoes, function, args, kwargs))
 
     def resume(self) -> History:
         """Return the writes of the job so far, for an agent that plans afresh. All later writes are new.
@@ -225,7 +225,7 @@ class TakenLease(BaseTakenLease, Lease):
         Raises:
             StepError: This attempt has called a step.
         """
-        job = self._state.strict_job
+        job = self._state.held_job
         return block(job.resume(job.session(blocking=True)))
 
     def env(self) -> dict[str, str]:
@@ -293,11 +293,11 @@ class AsyncTakenLease(BaseTakenLease, AsyncLease):
         self, name: str, function: Callable[..., Any], /, *args: Any, undoes: str | None = None, **kwargs: Any
     ) -> Any:
         """Call a function as a named step, like `TakenLease.step`. The function runs in the event loop."""
-        return await run_step(self._state.strict_job, name, undoes, function, args, kwargs)
+        return await run_step(self._state.held_job, name, undoes, function, args, kwargs)
 
     async def resume(self) -> History:
         """Return the writes of the job so far, like `TakenLease.resume`."""
-        job = self._state.strict_job
+        job = self._state.held_job
         return await job.resume(job.session(blocking=False))
 
     async def env(self) -> dict[str, str]:

@@ -4,7 +4,7 @@ import pytest
 
 from ringfence import ConfigurationError
 from ringfence.guard import Guard, Request, Route
-from ringfence.guard._database.marks import RequestMark, in_request, is_marked
+from ringfence.guard._database.tags import RequestTag, in_request, is_tagged
 from ringfence.guard._web.screening import Screening, require_screened
 from ringfence.guard._web.startup import Endpoint
 
@@ -58,10 +58,10 @@ def test_an_agent_passes_exactly_the_listed_routes():
 
 
 @pytest.mark.parametrize("caller", ["bot", None, StatusError(500)])
-def test_a_read_always_passes_and_is_marked_only_for_an_agent(caller):
-    with in_request(RequestMark()):
+def test_a_read_always_passes_and_is_tagged_only_for_an_agent(caller):
+    with in_request(RequestTag()):
         assert passes(caller, "GET /orders")
-        assert is_marked() == (caller == "bot")
+        assert is_tagged() == (caller == "bot")
 
 
 def test_a_listed_route_does_not_execute_a_preview():

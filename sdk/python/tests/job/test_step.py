@@ -1,4 +1,4 @@
-"""A step sends one write, and calls it rejected only if no copy can take effect."""
+"""A step sends one write, and calls it rejected only if no send can take effect."""
 
 from dataclasses import replace
 

@@ -290,7 +290,7 @@ def test_a_call_that_cannot_preempt_waits_for_the_holder(cluster, slot, refusal)
     assert [each.body for each in cluster.sent(PREEMPT)] == [{"lease": "lease_1"}]
 
 
-def test_the_same_request_renews_the_approval_of_a_business_keys_holder(cluster, slot):
+def test_the_same_request_asks_again_for_the_approval_of_a_business_keys_holder(cluster, slot):
     holder = operation("awaiting_approval", outcome="reused", key="holder", approval="apr_1")
     cluster.on(CLAIM, holder, operation("queued"))
     cluster.on("GET /v1/operations?key=holder", {"items": [holder]})

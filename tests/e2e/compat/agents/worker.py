@@ -1,4 +1,4 @@
-"""Runs the steps of a strict job without finishing it, and prints their results and the executed steps."""
+"""Runs the steps of a job without finishing it, and prints their results and the executed steps."""
 
 import json
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""The strict jobs that one release leaves, and that a later one must show and continue."""
+"""The jobs that one release leaves, and that a later one must show and continue."""
 
 import json
 from typing import Any
@@ -25,7 +25,7 @@ FINDINGS = {
 }
 
 
-class StrictJobs(Actors):
+class Jobs(Actors):
     """`leave` fills a JSON record. `resume` checks it. A job's name is the actor of its latest worker."""
 
     def leave(self) -> Json:

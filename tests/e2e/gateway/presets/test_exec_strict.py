@@ -1,4 +1,4 @@
-"""`ringfence exec --assignment ID` runs the command of a strict job again only with `--resume`."""
+"""`ringfence exec --assignment ID` runs the command of a job again only with `--resume`."""
 
 import json
 import shlex

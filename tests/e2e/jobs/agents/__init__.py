@@ -1,1 +1,1 @@
-"""Agents as strict jobs: the rule in both SDKs, and its adapters on the real frameworks."""
+"""Agents as jobs: the rule in both SDKs, and its adapters on the real frameworks."""

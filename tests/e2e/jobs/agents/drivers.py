@@ -49,7 +49,7 @@ class Python:
         lease = self._shop.client.take(command["assignment"], ttl=120, **options).acquire()
         self._workers[command["worker"]] = (
             lease,
-            Rule(lease._state.strict_job, Roles(**command["roles"]), Framework()),
+            Rule(lease._state.held_job, Roles(**command["roles"]), Framework()),
         )
         return {}
 

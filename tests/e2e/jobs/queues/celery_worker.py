@@ -42,7 +42,7 @@ def follow_script(lease: ringfence.TakenLease, *attempts: str) -> int:
     if "pause" in steps:
         lease.pause()
     if "wrap" in steps:
-        lease._state.strict_job.finish_refusal = "call the wrapper's finish()"
+        lease._state.held_job.finish_refusal = "call the wrapper's finish()"
     if "finish" in steps:
         lease.finish()
     if "lose" in steps:

@@ -1,4 +1,4 @@
-"""The comments that each attempt at a strict job means to post, and the check of the service's rows."""
+"""The comments that each attempt at a job means to post, and the check of the service's rows."""
 
 import random
 from collections import Counter

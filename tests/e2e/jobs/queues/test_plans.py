@@ -1,4 +1,4 @@
-"""The check of a strict job's rows finds each skipped or repeated effect."""
+"""The check of a job's rows finds each skipped or repeated effect."""
 
 import pytest
 

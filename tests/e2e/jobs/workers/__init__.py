@@ -1,1 +1,1 @@
-"""Scenarios that the worker of a strict job must pass in every SDK."""
+"""Scenarios that the worker of a job must pass in every SDK."""

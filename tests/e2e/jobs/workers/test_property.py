@@ -143,7 +143,7 @@ def run_job(has, new_order, relay, shop):
 @pytest.mark.matrix_except("*-guard-*", "python-*-Steps")
 @pytest.mark.parametrize("style", [Steps, Resuming])
 @pytest.mark.parametrize("seeds", [range(2, 4), pytest.param(range(4, 62), marks=pytest.mark.long)], ids=str)
-def test_strict_job_finishes_with_each_effect_once(run_job, style, seeds):
+def test_job_finishes_with_each_effect_once(run_job, style, seeds):
     injected = Counter()
     for seed in seeds:
         found, faults = run_job(style, seed)

@@ -1,4 +1,4 @@
-"""The parts of a strict job that depend on Python's threads, tasks, signatures and types."""
+"""The parts of a job that depend on Python's threads, tasks, signatures and types."""
 
 import asyncio
 import json

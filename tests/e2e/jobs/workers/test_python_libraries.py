@@ -1,4 +1,4 @@
-"""The parts of a strict job that depend on Python's HTTP libraries."""
+"""The parts of a job that depend on Python's HTTP libraries."""
 
 from contextlib import suppress
 

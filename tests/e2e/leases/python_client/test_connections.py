@@ -83,7 +83,7 @@ def test_response_that_trickles_ends_with_the_timeout(post, upstream, head):
 
 
 def test_steady_response_can_outlast_the_limit_for_a_silence(post, upstream, monkeypatch):
-    monkeypatch.setattr(session, "ATTEMPT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(session, "SEND_TIMEOUT_S", 0.5)
     upstream.default = lambda _: Reply(chunks=(time.sleep(0.02) or b"1" for _ in range(40)))
     assert post(upstream.url) == int("1" * 40)
 

@@ -14,11 +14,11 @@ T = TypeVar("T")
 
 
 class Blocking:
-    """Marks a class whose dual methods block."""
+    """The base of a class whose dual methods block."""
 
 
 class Awaiting:
-    """Marks a class whose dual methods are awaited."""
+    """The base of a class whose dual methods are awaited."""
 
 
 def block(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -20,7 +20,7 @@ from .._transport.freeze import is_freeze, wait_until_lifted
 from .._transport.operations import find
 from .._transport.session import Session
 from ..errors import ApprovalDenied, ApprovalPending, Error, Forbidden, Stale, Unauthorized
-from .job import StrictJob
+from .job import HeldJob
 
 STATEMENT = "Ringfence-Approval"
 # Has the fingerprint of a denied command, for which a guard need not make another summary.
@@ -76,7 +76,7 @@ async def start_approved(session: Session, operation: Json) -> str | None:
     return None
 
 
-async def obtain(job: StrictJob, session: Session, key: str, claim: Json, deadline: float) -> Decision:
+async def obtain(job: HeldJob, session: Session, key: str, claim: Json, deadline: float) -> Decision:
     """Request an approval, or continue the key's request. Raise `ApprovalPending` or `ApprovalDenied`."""
     try:
         # A create can have asked before the job had read anything. With positions, it would ask again.
@@ -101,7 +101,7 @@ async def obtain(job: StrictJob, session: Session, key: str, claim: Json, deadli
 
 
 async def _claim_until_decided(
-    job: StrictJob, session: Session, key: str, claim: Json, deadline: float
+    job: HeldJob, session: Session, key: str, claim: Json, deadline: float
 ) -> Decision:
     while True:
         job.lease.grant()

@@ -14,7 +14,7 @@ from .._transport.session import Session
 from .._transport.uninterrupted import uninterrupted
 from ..errors import Error, InvalidRequest, OutcomeUnknown, StepError
 from .advice import add_advice, resolve_command, stale_advice
-from .job import StrictJob, needs_settling
+from .job import HeldJob, needs_settling
 from .observer import OBSERVER
 from .records import Begin, End, Entry
 from .step import UNRECORDED, Step
@@ -31,7 +31,7 @@ class StepResult:
 
 
 async def run_step(
-    job: StrictJob,
+    job: HeldJob,
     name: str,
     undoes: str | None,
     function: Callable[..., Any],
@@ -65,7 +65,7 @@ def _take_option(name: str, default: bool, function: Callable[..., Any], kwargs:
 
 
 async def call_step(
-    job: StrictJob,
+    job: HeldJob,
     session: Session,
     begin: Begin,
     function: Callable[[], Any],
@@ -82,7 +82,7 @@ async def call_step(
 class _StepCall:
     """A cancellation waits for each event, so that the worker always knows whether the step is open."""
 
-    _job: StrictJob
+    _job: HeldJob
     _session: Session
     _call: Begin
     _encode: Callable[[Any], str]

@@ -49,14 +49,14 @@ from ..errors import (
 )
 from .advice import add_advice
 from .approval import DENIED, STATEMENT, claim_for, obtain, start_approved, summarized_request
-from .job import StrictJob
+from .job import HeldJob
 from .lookup import origin_of
 from .observer import OBSERVER, Resend, note_read
 from .records import Entry, Finding, FindingKind, Outcome, Write
 from .responses import stored_outcomes
 from .step import UNRECORDED, Send, Step, stale_condition
 
-# Marks the key of an httpx request as the SDK's, in case the caller sends that object again.
+# Identifies the key of an httpx request as the SDK's, in case the caller sends that object again.
 _ISSUED = "ringfence_key"
 _MAX_DETAIL_CHARS = 1000
 # httpx counts resends as redirects, of which it allows 20.
@@ -66,7 +66,7 @@ _OWN_HANDLING = "To get the guard's 409 instead, pass `request_approval=False` t
 # No step adopts a write whose key starts with this.
 _UNNAMED = "unnamed."
 _DECLARE_ROUTING = (
-    "The two requests seem to reach different databases, as a renewed token can after a restart of "
+    "The two requests seem to reach different databases, as a new token can after a restart of "
     "PostgreSQL. If they reach the same one, pass `routing=[]` to `take`. If the job's writes can reach "
     "several, as with two tenants' tokens, list the names that select one instead, as in "
     '`routing=["Authorization"]`'
@@ -76,7 +76,7 @@ _DECLARE_ROUTING = (
 class JobExchange(Exchange):
     """A request that must not be a write. Only the gateway knows whether it is, and then rejects it."""
 
-    def __init__(self, job: StrictJob, request: Any, is_gateway: bool) -> None:
+    def __init__(self, job: HeldJob, request: Any, is_gateway: bool) -> None:
         super().__init__(job.lease.run.keys, request, is_gateway=is_gateway)
         url = str(request.url)
         path = httpx.URL(url).raw_path.decode().partition("?")[0]
@@ -169,7 +169,7 @@ class McpExchange(JobExchange):
 class _RecordedExchange(JobExchange):
     _entry: Entry
 
-    def __init__(self, job: StrictJob, request: Any, is_gateway: bool) -> None:
+    def __init__(self, job: HeldJob, request: Any, is_gateway: bool) -> None:
         super().__init__(job, request, is_gateway)
         self._refusal = None
         self._is_announced = False
@@ -181,14 +181,14 @@ class _RecordedExchange(JobExchange):
         super().expect_resend()
         self._is_announced = True
 
-    def _renew_grant(self, request: Any) -> None:
+    def _use_latest_grant(self, request: Any) -> None:
         if not self._is_gateway:
             request.headers["Ringfence-Grant"] = self._job.lease.required_grant()
             routing = self._job.routing
             routing.note_write(self._entry.key, self._target, parts_of(request, routing.names))
 
     async def _checked_route(self, entry: Entry | None) -> Route | None:
-        """Return the route of a write to a guard, or raise if an earlier copy may be in another database."""
+        """Return the route of a write to a guard, or raise if an earlier send may be in another database."""
         routing = self._job.routing
         parts = parts_of(self._request, routing.names)
         routing.note_credentials(self._target, parts)
@@ -246,13 +246,13 @@ class _RecordedExchange(JobExchange):
             error.created = created_in(earlier)
             if self.reads:
                 self.reads.note_changes(earlier)
-                self.reads.note_own_copy(earlier)
+                self.reads.note_own_write(earlier)
         error.key = entry.key
         return error
 
-    def _note_earlier_copy(self, response: Any) -> None:
+    def _note_earlier_send(self, response: Any) -> None:
         if is_success(response) and is_replay(response) and self.reads:
-            self.reads.note_own_copy(response)
+            self.reads.note_own_write(response)
         elif code_of(response) == "answer_too_large":
             self._unstored = response
 
@@ -260,7 +260,7 @@ class _RecordedExchange(JobExchange):
 class ResumedExchange(_RecordedExchange):
     """A write of a resumed attempt. Unless it repeats a missing one, it gets a key as under a lease."""
 
-    def __init__(self, job: StrictJob, request: Any, is_gateway: bool, name: str | None) -> None:
+    def __init__(self, job: HeldJob, request: Any, is_gateway: bool, name: str | None) -> None:
         super().__init__(job, request, is_gateway)
         self._name = name
         self._context = name or ""
@@ -269,7 +269,7 @@ class ResumedExchange(_RecordedExchange):
         self.add_key(request)
         await self._reuse_missing_key(request)
         await self._announce()
-        self._renew_grant(request)
+        self._use_latest_grant(request)
 
     async def _reuse_missing_key(self, request: Any) -> None:
         if self._is_gateway or not self._write or self._write.is_retry:
@@ -306,7 +306,7 @@ class ResumedExchange(_RecordedExchange):
             await self._read(response)
         if self._add_positions(request, response):
             return True
-        self._note_earlier_copy(response)
+        self._note_earlier_send(response)
         if kind := evidence_in(response):
             finding = self._finding_in(response, kind)
             await self._correct_route(finding)
@@ -395,7 +395,7 @@ class StepExchange(_RecordedExchange):
 
     def _authorize(self, request: Any) -> None:
         self._set_key(request, self._entry.key)
-        self._renew_grant(request)
+        self._use_latest_grant(request)
         fit_headers(request.headers)
 
     async def _announce(self) -> None:
@@ -423,7 +423,7 @@ class StepExchange(_RecordedExchange):
         """Raise if the write has succeeded at a route without a guard, where the key protects nothing."""
         entry = self._step.entry
         if entry.is_unguarded:
-            # The worker may have stopped between the mark and the finding.
+            # The worker may have stopped between that flag and the finding.
             self._step.finding = entry.finding("done")
             raise await self._already_written(entry)
 
@@ -482,7 +482,7 @@ class StepExchange(_RecordedExchange):
             await self._prepare_resend(request, response, send)
             return True
 
-        self._note_earlier_copy(response)
+        self._note_earlier_send(response)
         send.response, send.is_rejected = response, kind in ("rejected", "spent")
         send.stale_condition = stale_condition(request, response, is_invoked=bool(self.invoked))
         self._job.debug(
@@ -502,7 +502,7 @@ class StepExchange(_RecordedExchange):
         elif await self._is_key_spent(response, kind) and not self._has_new_key:
             self._job.debug("the key of write %d is spent, so the step gets another", self._entry.number)
             self._has_new_key = True
-            send.is_rejected, send.has_earlier_copy = True, False
+            send.is_rejected, send.has_earlier_send = True, False
         elif self._approval_rounds_left and (claim := claim_for(request, response)):
             await self._await_approval(request, send, claim)
         else:
@@ -549,7 +549,7 @@ class StepExchange(_RecordedExchange):
         elif decision.kind == "approved":
             self._approval_rounds_left = 0
         elif decision.kind == "spent":
-            # An approved copy under this key may still be on its way.
+            # An approved send under this key may still be on its way.
             entry = await step.settle(session)
             if entry.outcome != "not_done":
                 await self._raise_earlier_write(entry)
@@ -596,7 +596,7 @@ def _digest(text: str) -> str:
 
 
 def exchange_for(
-    job: StrictJob,
+    job: HeldJob,
     step: Step | None,
     request: Any,
     is_gateway: bool,

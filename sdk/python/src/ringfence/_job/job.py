@@ -35,7 +35,7 @@ MAX_RESPONSES = 200
 MAX_RESULT_BYTES = 32 << 10
 
 
-class StrictJob:
+class HeldJob:
     """The methods take a session, because a blocking client can write under an asynchronous lease."""
 
     def __init__(self, lease: "Takeover", path: str, labels: Json, lookups: Lookups, moves: Moves) -> None:
@@ -142,7 +142,7 @@ class StrictJob:
         self.debug("the name %r is used twice", step)
         await self._record(session, "repeat", step, step, self.begins.sequence_of(step))
 
-    async def mark(self, session: Session) -> int:
+    async def read_boundary(self, session: Session) -> int:
         """Return a number that separates the gateway reads so far from the later ones."""
         return (await self._record(session, "mark", {})).mark
 

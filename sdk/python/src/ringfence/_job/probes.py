@@ -135,8 +135,8 @@ class Probes:
         if guard and selectors:
             service.probes_left += 1
             route = self._names.route_of(self._job, parts, selectors)
-            marks = Part(SELECTS, ""), Part(GUARD, guard).digested(self._job)
-            self._selecting[_origin(target), parts] = route.with_withheld(*marks)
+            flags = Part(SELECTS, ""), Part(GUARD, guard).digested(self._job)
+            self._selecting[_origin(target), parts] = route.with_withheld(*flags)
         else:
             service.probes_left = 0
 

@@ -17,7 +17,7 @@ from .records import Entry
 from .responses import response_of
 
 if TYPE_CHECKING:
-    from .job import StrictJob
+    from .job import HeldJob
 
 # A stale or throttled write can succeed unchanged, or after a new read.
 _RETRIED = (408, 412, 425, 428, 429)
@@ -67,7 +67,7 @@ def passed_refusals(history: list[Entry]) -> dict[str, tuple[Entry, set[str]]]:
 class Refusals:
     """The refusals of a job's earlier attempts."""
 
-    def __init__(self, job: "StrictJob") -> None:
+    def __init__(self, job: "HeldJob") -> None:
         self._job, self._lock = job, threading.Lock()
         self._passed: dict[str, tuple[Entry, set[str]]] | None = None
         self._called: set[str] = set()

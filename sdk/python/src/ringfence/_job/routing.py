@@ -264,9 +264,9 @@ class Routing:
             database and Part(DATABASE, database).digested(self._job) not in _route_of(entry).withheld
         )
 
-    def _probed(self, route: Route | None, mark: str) -> set[Part]:
-        """Return the digests of a route that has this mark. A worker's declaration overrules any probe."""
-        return route.digests(self._job) if self.has_probes and route and route.has(mark) else set()
+    def _probed(self, route: Route | None, flag: str) -> set[Part]:
+        """Return the digests of a route that has this flag. A worker's declaration overrules any probe."""
+        return route.digests(self._job) if self.has_probes and route and route.has(flag) else set()
 
     def _digests(self, parts: Parts) -> set[Part]:
         return {part.digested(self._job) for part in parts}

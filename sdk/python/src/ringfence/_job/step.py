@@ -15,7 +15,7 @@ from .._request.reads import StepReads
 from .._request.responses import READ_POSITION
 from .._transport.session import Session
 from ..errors import Error, OutcomeUnknown, StepError, WriteRejected
-from .job import StrictJob
+from .job import HeldJob
 from .observer import StepRunner
 from .records import Entry, Finding, Write
 
@@ -29,7 +29,7 @@ class Send:
     """A request, or a run-once call, that has not been confirmed."""
 
     target: str
-    has_earlier_copy: bool
+    has_earlier_send: bool
     is_in_flight: Callable[[], bool] = lambda: True
     is_rejected: bool = False
     response: Any = None
@@ -40,7 +40,7 @@ class Send:
 
     @property
     def may_take_effect(self) -> bool:
-        return self.has_earlier_copy or not self.is_rejected
+        return self.has_earlier_send or not self.is_rejected
 
     def stop(self) -> None:
         self.is_in_flight = lambda: False
@@ -59,7 +59,7 @@ def stale_condition(request: Any, response: Any, is_invoked: bool = False) -> st
 
 
 class Step:
-    def __init__(self, job: StrictJob, name: str, entry: Entry) -> None:
+    def __init__(self, job: HeldJob, name: str, entry: Entry) -> None:
         self.job, self.name, self.entry = job, name, entry
         self.is_running = True
         self.has_made_request = False
@@ -115,7 +115,7 @@ class Step:
             self.finding = None
 
     async def withdraw_write(self, session: Session) -> None:
-        """Let the step finish without its rejected write, unless a copy of that can still take effect."""
+        """Let the step finish without its rejected write, unless a send of that can still take effect."""
         if self.sends:
             self._has_withdrawn_write = (await self.settle(session)).is_unwritten
 

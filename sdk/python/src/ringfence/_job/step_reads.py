@@ -13,7 +13,7 @@ from .records import Begin, Entry
 
 if TYPE_CHECKING:
     from .call import StepResult
-    from .job import StrictJob
+    from .job import HeldJob
 
 _MAX_BYTES = 16 << 10
 # No write can be built on the result of a function that returns nothing. The second is TypeScript's.
@@ -43,10 +43,10 @@ def _changes_in(stored: str | None) -> list[Event]:
 
 
 def _open_retries(step: StepReads) -> dict[str, str]:
-    """Return a step's renewals for rejected writes that have not succeeded yet, by target."""
+    """Return a step's refreshes for rejected writes that have not succeeded yet, by target."""
     retries = {}
-    for target, reads in step.renewed.items():
-        if target not in (ALL_WRITES, step.target) and step.reader.renewed(target):
+    for target, reads in step.refreshed.items():
+        if target not in (ALL_WRITES, step.target) and step.reader.refreshed(target):
             retries[target] = str(header_of([], reads))
     return retries
 
@@ -54,7 +54,7 @@ def _open_retries(step: StepReads) -> dict[str, str]:
 class JobReads:
     """The reads of one attempt's steps."""
 
-    def __init__(self, job: "StrictJob") -> None:
+    def __init__(self, job: "HeldJob") -> None:
         self._job = job
         self._stale: dict[str | None, int] = {}
         """The numbers of the steps that have ended with a 412."""
@@ -70,7 +70,7 @@ class JobReads:
         return reads_of(self._job.lease.run)
 
     def load_stale_steps(self) -> None:
-        """Take them from the history of earlier attempts, before a `begin` clears the mark."""
+        """Take them from the history of earlier attempts, before a `begin` clears that flag."""
         with self._run.lock:
             if not self._is_loaded:
                 self._is_loaded = True
@@ -101,11 +101,11 @@ class JobReads:
             changes = present(changes=reads.changes or None)
             writes = present(changes=[each for each in reads.changes if each[0] == "write"] or None)
             if result in _EMPTY_RESULTS:
-                # The step leaves no copy, but its write has outdated those of other steps.
+                # The step leaves no read result, but its write has outdated those of other steps.
                 choices = [changes, writes] if changes else []
             else:
                 save, retries = self._run.remembered.save, _open_retries(reads)
-                whole = {"reads": save(reads.reader, reads.renewed.get(ALL_WRITES, {})), **changes}
+                whole = {"reads": save(reads.reader, reads.refreshed.get(ALL_WRITES, {})), **changes}
                 least = {"reads": save(reads.reader, {})}
                 urls = [each for each in reads.read_urls if not reads.reader.actions.is_outdated(each)]
                 choices = [
@@ -133,7 +133,7 @@ class JobReads:
                     self._run.reader().restore(target, direct_reads(PositionHeader.parse(text)))
 
     def _replay_requests(self, result: "StepResult") -> None:
-        """A replayed write outdates the copies that it has changed, as it did when it was sent."""
+        """A replayed write outdates the reads of what it has changed, as it did when it was sent."""
         method, _, address = (result.entry.target or "").partition(" ")
         with self._run.lock:
             actions = self._run.reader().actions

@@ -20,7 +20,7 @@ from .._transport.session import Call, Reply, Session, new_key
 from ..errors import AssignmentError, AssignmentPaused, Error, InvalidRequest, StepError
 from .cancel import FailedTakes
 from .ids import path_of
-from .job import StrictJob
+from .job import HeldJob
 from .lookup import Lookups
 from .moves import Moves
 from .reservation import reserve
@@ -88,7 +88,7 @@ class Takeover(LeaseState):
         return path_of(self._job_id)
 
     @property
-    def strict_job(self) -> StrictJob:
+    def held_job(self) -> HeldJob:
         if not self.run.job:
             raise InvalidRequest(_NOT_TAKEN)
         return self.run.job
@@ -157,7 +157,7 @@ class Takeover(LeaseState):
             await worker.io.sleep(min(pause_s, deadline - now()))
             pause_s = min(pause_s * 2, MAX_PAUSE_S)
 
-    def _job_of(self, labels: dict[str, str]) -> StrictJob:
+    def _job_of(self, labels: dict[str, str]) -> HeldJob:
         # A history would begin empty, so the job would repeat the writes of earlier workers.
         if "strict_attempt" not in labels:
             raise AssignmentError(
@@ -165,7 +165,7 @@ class Takeover(LeaseState):
                 "worker that has not been upgraded, or check its writes and use `assign_job` with a new name",
                 code="invalid_transition",
             )
-        return StrictJob(self, self._path, labels, self._lookups, self._moves)
+        return HeldJob(self, self._path, labels, self._lookups, self._moves)
 
     async def release(self, check: bool = False) -> None:
         """With `check`, finish the job or raise. Otherwise, leave it to the next worker."""
@@ -194,7 +194,7 @@ class Takeover(LeaseState):
             raise AssignmentPaused(f"job {self.job!r} is paused; assign it again to continue it")
 
     async def _finish(self) -> None:
-        job = self.strict_job
+        job = self.held_job
         await job.prepare_finish(self._session)
         body = present(withdraw=job.should_withdraw or None) | job.undone_work
         if (await self._session.post(f"{self._path}/finish", body or None)).get("has_ended_run"):
@@ -203,7 +203,7 @@ class Takeover(LeaseState):
 
     async def _pause(self, approvals: list[str]) -> None:
         named = approvals[:MAX_AWAITED_APPROVALS]
-        await self.strict_job.prepare_end(self._session)
+        await self.held_job.prepare_end(self._session)
         await self._session.post(f"{self._path}/pause", {"approvals": named} if named else None)
         self.outcome, self.waits_for = "paused", named
 
@@ -228,7 +228,7 @@ class Takeover(LeaseState):
             await self._end_run(self.outcome or "failed")
 
     async def env(self, blocking: bool) -> dict[str, str]:
-        job, nodes = self.strict_job, self._session.nodes
+        job, nodes = self.held_job, self._session.nodes
         self.grant()
         await job.adopt(job.session(blocking))
 

@@ -12,13 +12,13 @@ import httpx
 from .._common.types import Json
 from ..errors import InvalidRequest
 
-# Leaves room for the marks within the cluster's limit.
+# Leaves room for the flags within the cluster's limit.
 MAX_ROUTE_BYTES = 2000
 # Stands for all parts of a route that is too long to store.
 _OVERFLOW = "*"
 _MAX_SHORT_CHARS = 7
 
-# A probe leaves these marks among a route's withheld parts.
+# A probe leaves these flags among a route's withheld parts.
 GUARD = "ringfence-guard"
 """The ID of the write's guard. A stored history can also have it for the replicas of one database."""
 SELECTS = "ringfence-selects"
@@ -26,7 +26,7 @@ SELECTS = "ringfence-selects"
 DATABASE = "ringfence-database"
 """The write's database, which has answered more than once to the same credential."""
 UNGUARDED = "ringfence-unguarded"
-"""The mark of a step's write that has succeeded at a route without a guard, which would execute it again."""
+"""The flag of a step's write that has succeeded at a route without a guard, which would execute it again."""
 
 # These describe the write itself, so a lookup does not repeat them.
 _IGNORED_HEADER = re.compile(
@@ -111,11 +111,11 @@ class Route:
     def secrets(self) -> Parts:
         return tuple(part for part in self.withheld if part.name not in (GUARD, SELECTS, DATABASE, UNGUARDED))
 
-    def has(self, mark: str) -> bool:
-        return any(part.name == mark for part in self.withheld)
+    def has(self, flag: str) -> bool:
+        return any(part.name == flag for part in self.withheld)
 
-    def with_withheld(self, *marks: Part) -> "Route":
-        return replace(self, withheld=(*self.withheld, *marks))
+    def with_withheld(self, *flags: Part) -> "Route":
+        return replace(self, withheld=(*self.withheld, *flags))
 
     def digests(self, job: str) -> set[Part]:
         return {*(part.digested(job) for part in self.stored), *self.secrets}

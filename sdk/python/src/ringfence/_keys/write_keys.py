@@ -23,7 +23,7 @@ MAX_UNSETTLED = 10_000
 KeyState = Literal["free", "pending", "open"]
 """The retry keeps a key that is `pending`, whose write has had no effect, or `open`, whose write may have."""
 Earlier = Literal["none", "unseen", "pending", "lost"]
-"""An earlier copy under a write's key. With `unseen`, only the caller's transport can have sent one."""
+"""An earlier send under a write's key. With `unseen`, only the caller's transport can have made one."""
 
 
 @dataclass(frozen=True)

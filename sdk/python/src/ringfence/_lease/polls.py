@@ -3,7 +3,7 @@
 They run in threads under asyncio too, so that a blocked event loop loses no queue position.
 
 Time is divided into rounds, and every poll ends with its round. A new waiter gets a further poll, because
-restarting one would mark its other waiters as away. The next round merges them into chunks in the order of
+restarting one would flag its other waiters as away. The next round merges them into chunks in the order of
 arrival. A grant then ends only one chunk's poll, so a handoff costs little however many are waiting.
 """
 
@@ -204,13 +204,13 @@ class Poller:
             return [waiter for waiter in poll.waiters if waiter in self._waiters]
 
     async def _send(self, poll: _Poll, waiters: list[Waiter]) -> Error | None:
-        """Poll once. Return an error that another attempt can overcome, and raise any other."""
+        """Poll once. Return an error that a retry can overcome, and raise any other."""
         session, wait_s = self._session, max(poll.ends_at - now(), 0)
         node, token = session.nodes.preferred, session.token
         leases = list(dict.fromkeys(waiter.lease for waiter in waiters))
         body = {"leases": leases, "wait_ms": math.ceil(wait_s * 1000)}
         try:
-            reply = await session.attempt(
+            reply = await session.send_once(
                 Call("POST", POLL_PATH, body, headers=EARLY_GRANT, poll_s=wait_s, abort=poll.abort),
                 node,
                 POLL_TIMEOUT_S,

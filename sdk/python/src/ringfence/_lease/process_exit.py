@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from .._common.dual import block
 from .._common.green import native
 from .._common.time import now
-from .._transport.session import ATTEMPT_TIMEOUT_S, Call, Nodes, Session
+from .._transport.session import SEND_TIMEOUT_S, Call, Nodes, Session
 from .children import may_have_live_children
 from .hold import Hold
 
@@ -69,7 +69,7 @@ def _terminate(number: int, _: object) -> None:
             done = native("allocate_lock")()
             done.acquire()
             native("start_new_thread")(_send, (releases, done.release))
-            done.acquire(timeout=ATTEMPT_TIMEOUT_S)
+            done.acquire(timeout=SEND_TIMEOUT_S)
     finally:
         signal.raise_signal(number)
         # The default action does not apply to the first process of a container.
@@ -94,7 +94,7 @@ def _abandon(is_normal_exit: bool) -> list[tuple[Session, Call]]:
 
 
 def _send(calls: list[tuple[Session, Call]], on_done: Callable[[], None] = lambda: None) -> None:
-    deadline = now() + ATTEMPT_TIMEOUT_S
+    deadline = now() + SEND_TIMEOUT_S
     detached: dict[Nodes, Nodes] = {}
     for session, call in calls:
         if session.nodes not in detached:

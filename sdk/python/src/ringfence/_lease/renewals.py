@@ -16,7 +16,7 @@ from .._common.types import Json, present
 from .._common.workers import Workers
 from .._transport.credential import Credential
 from .._transport.pool import Abort
-from .._transport.session import ATTEMPT_TIMEOUT_S, Call, Nodes, Session, backoff_s
+from .._transport.session import SEND_TIMEOUT_S, Call, Nodes, Session, backoff_s
 from ..errors import Error, Forbidden, Unauthorized
 from .hold import MIN_INTERVAL_S, Hold
 
@@ -31,7 +31,7 @@ MAX_SHARED_LEASES = 1000
 ALONE_S = 30
 # An abort cannot end the wait for a connection, so that has a short limit.
 CONNECT_S = 2.0
-MAX_RESPONSE_S = 3 * ATTEMPT_TIMEOUT_S
+MAX_RESPONSE_S = 3 * SEND_TIMEOUT_S
 # A request that has been in flight for less time is never aborted.
 MIN_SLOW_S = 0.25
 
@@ -56,9 +56,9 @@ class _Renewal:
         self.deadline = min(hold.deadline for hold in self.keepers)
 
     @property
-    def attempt_timeout_s(self) -> float:
+    def send_timeout_s(self) -> float:
         """The time without a response after which to ask another node."""
-        return min(max((self.deadline - self.since) / 3, MIN_INTERVAL_S), ATTEMPT_TIMEOUT_S)
+        return min(max((self.deadline - self.since) / 3, MIN_INTERVAL_S), SEND_TIMEOUT_S)
 
 
 class Renewals:
@@ -84,7 +84,7 @@ class Renewals:
     def make_room(self) -> float:
         """Abort slow requests whose threads other renewals need. Return when to call this again."""
         at = now()
-        waits = [(renewal.attempt_timeout_s / 2, at - renewal.since) for renewal in self._queued.copy()]
+        waits = [(renewal.send_timeout_s / 2, at - renewal.since) for renewal in self._queued.copy()]
         if exceeded_s := [limit_s for limit_s, waited_s in waits if waited_s >= limit_s]:
             slow_since = at - max(min(exceeded_s), MIN_SLOW_S)
             slow = [renewal for renewal in self._in_flight.copy() if renewal.since <= slow_since]
@@ -100,7 +100,7 @@ class Renewals:
                 self._nodes.avoid(other.node)
 
         # At `retry_at`, another request starts. This one stays in flight and can still succeed.
-        renewal.node, renewal.retry_at = self._nodes.preferred, at + renewal.attempt_timeout_s
+        renewal.node, renewal.retry_at = self._nodes.preferred, at + renewal.send_timeout_s
         holds = [hold for hold in renewal.keepers if not hold.reason]
         for hold in holds:
             hold.renew_at = renewal.retry_at
@@ -122,7 +122,7 @@ class Renewals:
         call = Call(
             "POST", "/v1/leases/renew", body, poll_s=max(useful_s - CONNECT_S, 0), abort=renewal.abort
         )
-        reply = await renewal.session.attempt(call, renewal.node, CONNECT_S)
+        reply = await renewal.session.send_once(call, renewal.node, CONNECT_S)
 
         for hold, asked, result in zip(holds, leases, reply.body["results"], strict=True):
             if result.get("expires_in_ms") is not None:

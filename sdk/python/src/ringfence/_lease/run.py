@@ -17,7 +17,7 @@ from .lifetime import Lifetime
 from .process_exit import handle_sigterm
 
 if TYPE_CHECKING:
-    from .._job.job import StrictJob
+    from .._job.job import HeldJob
 
 
 def run_of(token: str | None) -> str | None:
@@ -49,7 +49,7 @@ class RunState:
         self.creator = creator
         self.id = ""
         self.keys = WriteKeys()
-        self.job: StrictJob | None = None
+        self.job: HeldJob | None = None
         """Set if the run is an attempt at a job."""
         self.latest_lease = ""
         self.writes = Writes()

@@ -51,7 +51,7 @@ class State(Enum):
     KEY_SPENT = auto()
     """No write can succeed under this key. The operation is requeued, and then canceled for a successor."""
     FIRST_CALL = auto()
-    """This call, and no other, may have had an effect. The operation is marked unknown."""
+    """This call, and no other, may have had an effect. The operation becomes unknown."""
     RESUMED = auto()
     """An earlier attempt may have had an effect. The operation stays unknown."""
 
@@ -237,7 +237,7 @@ class Executor:
         raise error
 
     async def _give_up(self, session: Session, detail: str) -> None:
-        """Return the operation to the queue if this attempt had no effect, and otherwise mark it unknown."""
+        """Requeue the operation if this attempt had no effect, and otherwise report it as unknown."""
         if self._state is State.RESUMED:
             return
 

@@ -1,7 +1,7 @@
-"""Finds the copies that a task's own writes have outdated. This module does no I/O.
+"""Finds the reads that a task's own writes have outdated. This module does no I/O.
 
 A task's own changes do not conflict. So after `POST /orders` has lowered the stock of a product, a PUT of an
-earlier copy of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the
+earlier read of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the
 PUT sends them back, so that its own resource conflicts if it is one of them.
 
 Without a whole list, only the URLs are left: `POST /orders/1/ship` can have changed `/orders/1`. A PUT there
@@ -68,7 +68,7 @@ class Actions:
             self._note_list(url, subject, [CUT])
             return []
 
-        # The body of a PUT is the task's new copy of that URL.
+        # The body of a PUT is the task's new version of that URL.
         events = [["write", url, subject, *changed], *([["read", url]] if is_save else [])]
         self.replay(events)
         return events
@@ -89,11 +89,11 @@ class Actions:
             put(self._changed, name, moments)
 
     def note_read(self, url: str) -> bool:
-        """Return whether a write below the URL had outdated the task's copy."""
+        """Return whether a write below the URL had outdated the task's read."""
         return self._outdated.pop(url, None) is not None
 
     def note_shown(self, url: str, resources: Collection[str]) -> list[Event]:
-        """Take note of a read, and return its events. A direct read renews its resources for every URL."""
+        """Take note of a read, and return its events. A direct read refreshes its resources for every URL."""
         names = [each for each in resources if each in self._changed] if resources else [url]
         events = [["read", *names]] if names and self._changed else []
         self.replay(events)
@@ -123,9 +123,9 @@ class Actions:
             # Saves at one URL follow each other, and a URL without a direct read may set only a part.
             return not source or source.startswith(f"{url}/") or (bool(own) and source != url)
 
-        outdated, copied_at = [], self._read_at.get(url, 0)
+        outdated, url_read_at = [], self._read_at.get(url, 0)
         for name in [own] if own else self._changed:
-            read_at = max(copied_at, self._read_at.get(name, 0))
+            read_at = max(url_read_at, self._read_at.get(name, 0))
             if any(at > read_at and outdates(source) for source, at in self._changed.get(name, {}).items()):
                 outdated.append(name)
         return outdated

@@ -19,7 +19,7 @@ from .._transport.session import key_header, new_key
 from ..errors import AlreadyWritten
 from .attempt import CURRENT
 from .bodies import body_digest
-from .evidence import earlier_copy_of, evidence_in
+from .evidence import earlier_send_of, evidence_in
 from .grants import GrantRenewals
 from .invocation import InvokedWrite
 from .reads import WriteReads
@@ -115,7 +115,7 @@ class Exchange:
         return False
 
     def _note_first_creation(self, request: Any, response: Any) -> None:
-        """The lost copy of a write without positions has got a writer ID that no other task has."""
+        """The lost send of a write without positions has got a writer ID that no other task has."""
         is_resend = (self._write and self._write.is_retry) or (self.invoked and self.invoked.is_lost)
         if (
             self.reads
@@ -123,10 +123,10 @@ class Exchange:
             and READ_POSITION not in request.headers
             and evidence_in(response) == "done"
         ):
-            self.reads.note_own_copy(response)
+            self.reads.note_own_write(response)
 
     def _raise_if_written(self, request: Any, response: Any) -> None:
-        """A function of `retry_on_conflict` would take the error about its own lost copy for a failure."""
+        """A function of `retry_on_conflict` would take the error about its own lost send for a failure."""
         write = self.invoked
         if not write or is_success(response) or evidence_in(response) != "done":
             return
@@ -151,7 +151,7 @@ class Exchange:
         return True
 
     def expect_resend(self) -> None:
-        """Note that a rejected copy has had no effect, so that the next one takes its place."""
+        """Note that a rejected send has had no effect, so that the next one takes its place."""
         self._was_sent = False
 
     def add_key(self, request: Any) -> None:
@@ -197,8 +197,8 @@ class Exchange:
         is_unsent = self._trace and self._trace.is_unsent
         if is_unsent:
             self._keys.retract(self._overtaken)
-        has_lost_copy = self._write and self._write.earlier == "lost"
-        self._report("pending" if is_unsent and not has_lost_copy else "open")
+        has_lost_send = self._write and self._write.earlier == "lost"
+        self._report("pending" if is_unsent and not has_lost_send else "open")
 
     def settle(self, response: Any) -> None:
         self._note_flight(lambda: False)
@@ -218,7 +218,7 @@ class Exchange:
             self._settle_key(self._write, response)
 
     def _settle_key(self, write: Write, response: Any) -> None:
-        earlier = earlier_copy_of(response)
+        earlier = earlier_send_of(response)
         verdict = verdict_of(response, write.earlier if earlier == "unseen" else earlier)
         # The next call of the function decides again, so an equal write is not a retry.
         is_withdrawn = self.invoked and verdict.is_conflict
@@ -260,7 +260,7 @@ class Exchange:
     def on_send(self) -> str | None:
         """Note that requests is sending the request. Return its key header if that may have changed."""
         if self._was_sent and self._counters:
-            # A rejection of this copy will say nothing about the earlier one.
+            # A rejection of this send will say nothing about the earlier one.
             self.count_in(*self._counters)
             self._overtaken = []
         self._was_sent = True

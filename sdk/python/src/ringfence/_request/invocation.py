@@ -36,7 +36,7 @@ class InvokedWrite:
     is_in_progress: Callable[[], bool] = lambda: True
     is_sent: bool = False
     is_lost: bool = False
-    """Whether a copy has got no response, and may still arrive."""
+    """Whether a send has got no response, and may still arrive."""
     resends: int = 0
     response: Any = None
     """The response to the latest copy."""
@@ -85,9 +85,9 @@ class Invocation:
         """`drafts` is `None` if the step has declared that it uses none."""
         self.lease, self.drafts = lease, drafts
         self.reader = reader
-        """The calling task, whose copies the write outdates."""
+        """The calling task, whose reads the write outdates."""
         self.lost = lost
-        """An earlier write of this call, of which a copy may still arrive."""
+        """An earlier write of this call, of which a send may still arrive."""
         self.writer = secrets.token_hex(16)
         self.began, self.thread = tick(), threading.get_ident()
         self.reads = InvocationReads()
@@ -114,7 +114,7 @@ class Invocation:
                         f"sent {earlier}, which its next call would repeat; give each write a call of its own"
                     )
             self.lost = self.lost_write()
-            # A key excludes the lost copy only in the same database.
+            # A key excludes the lost send only in the same database.
             if self.lost and self.lost.origin != origin:
                 raise self.lost.unknown()
             self.writes.append(write)
@@ -123,8 +123,8 @@ class Invocation:
     def lost_write(self) -> InvokedWrite | None:
         """Return the write whose key all later ones need.
 
-        A 412 shows that no copy has committed. But a handler that chooses its rows, such as the next free
-        seat, can choose others for a copy that is still on its way. Under one key, only one takes effect.
+        A 412 shows that no send has committed. But a handler that chooses its rows, such as the next free
+        seat, can choose others for a send that is still on its way. Under one key, only one takes effect.
         """
         lost = self.lost
         for write in self.writes:

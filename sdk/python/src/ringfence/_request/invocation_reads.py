@@ -1,7 +1,7 @@
 """Chooses the read positions of a write in a function of `retry_on_conflict`. This module does no I/O.
 
 The caller promises that the function decides from its own reads. So the write has the position of the
-invocation's first read, and none of the renewals with which `remembered` follows other programs.
+invocation's first read, and none of the refreshes with which `remembered` follows other programs.
 
 `sdk/vectors/remembered-reads.json` has the rule's cases.
 """
@@ -34,18 +34,18 @@ def _of_service(positions: Iterable[str], service: Sequence[str]) -> list[str]:
 
 
 def _merge(drafts: Iterable[Draft], service: Sequence[str]) -> tuple[list[str], dict[str, DirectRead]]:
-    """Return the general positions of the drafts, and the reads that have renewed a resource for them."""
+    """Return the general positions of the drafts, and the reads that have refreshed a resource for them."""
     general: list[str] = []
-    renewed: dict[str, DirectRead] = {}
+    refreshed: dict[str, DirectRead] = {}
     for draft in drafts:
         general += [FOREIGN] if draft is None else []
         for header in map(PositionHeader.parse, (draft or {}).values()):
             general += _of_service(header.general, service)
             for name, read in direct_reads(header).items():
-                is_older = name not in renewed or read.position < renewed[name].position
+                is_older = name not in refreshed or read.position < refreshed[name].position
                 if is_older and _of_service([read.position], service):
-                    renewed[name] = read
-    return general, renewed
+                    refreshed[name] = read
+    return general, refreshed
 
 
 class InvocationReads:
@@ -68,7 +68,7 @@ class InvocationReads:
         own = _of_service((it for each in reads if each.is_own for it in each.header.positions), service)
         basis = _of_service((it for each in reads for it in each.header.positions), service)
         basis += [each for each in service if not of_same_database(each, own)]
-        drafted, renewed = _merge(drafts, service)
+        drafted, refreshed = _merge(drafts, service)
 
         shown: dict[str, DirectRead] = {}
         for read in (each for each in reads if each.is_own):
@@ -77,11 +77,11 @@ class InvocationReads:
                     shown[name] = direct if _is_first(read, direct, reads) else DirectRead(direct.position)
 
         direct_items = {
-            name: _oldest(read, basis, drafted, renewed.get(name))
-            for name, read in ({it: renewed[it] for it in renewed if it not in shown} | shown).items()
+            name: _oldest(read, basis, drafted, refreshed.get(name))
+            for name, read in ({it: refreshed[it] for it in refreshed if it not in shown} | shown).items()
         }
-        # The run's oldest position only stands in for a read. It would undo a draft's renewal in every retry.
-        direct_items |= {name: it for name, it in renewed.items() if not of_same_database(it.position, own)}
+        # The run's oldest position only stands in for a read. It would undo a draft's refresh in every retry.
+        direct_items |= {name: it for name, it in refreshed.items() if not of_same_database(it.position, own)}
         header = replace(header_of([*basis, *drafted], direct_items), writer=writer, is_checked=bool(shown))
         return header, "draft" if drafted else None if own else "unread"
 
@@ -93,12 +93,12 @@ def _is_first(read: _Read, direct: DirectRead, reads: Iterable[_Read]) -> bool:
 
 
 def _oldest(
-    read: DirectRead, basis: Sequence[str], drafted: Sequence[str], renewal: DirectRead | None
+    read: DirectRead, basis: Sequence[str], drafted: Sequence[str], refresh: DirectRead | None
 ) -> DirectRead:
-    """Return the oldest copy of a resource on which the write can be based. A version excuses only that."""
+    """Return the oldest read of a resource on which the write can be based. A version excuses only that."""
     position = min(of_same_database(read.position, basis))
     if not (older := of_same_database(read.position, drafted)):
         return read if read.position == position else DirectRead(position)
 
-    draft = renewal or DirectRead(min(older))
+    draft = refresh or DirectRead(min(older))
     return draft if draft.position <= position else DirectRead(position)

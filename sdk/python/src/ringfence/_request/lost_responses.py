@@ -17,7 +17,7 @@ from .._lease.freeze import wait_while_frozen
 from .._values.hints import lineage
 from .backoff import backoff_s, pause
 from .bodies import is_repeatable
-from .evidence import note_earlier_copy
+from .evidence import note_earlier_send
 from .exchange import KEY, Exchange, exchange_of, key_of
 from .grants import GRANT, may_need_renewal, renew_grant
 from .invocation import InvokedWrite, refuse_late_write
@@ -66,8 +66,8 @@ class _Send:
         # Instrumentation and mocks can patch the class at any time.
         return getattr(type(self._owner), self._method)(self._owner, *args, **options)
 
-    async def _copy(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
-        """Send one copy, and read its response, which can be truncated."""
+    async def _send_once(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
+        """Send the request once, and read its response, which can be truncated."""
         raise NotImplementedError
 
     def _is_unsent(self, error: Exception) -> bool:
@@ -85,7 +85,7 @@ class _Send:
                 refuse_late_write()
             response, cause = None, None
             try:
-                response = await self._copy(request, write, options)
+                response = await self._send_once(request, write, options)
             except Exception as error:
                 if not is_http_error(error):
                     raise
@@ -99,7 +99,7 @@ class _Send:
             if response is not None:
                 write.is_lost |= _has_retried(request, response, sends)
                 if not _is_inconclusive(response, write, exchange.waits_itself):
-                    note_earlier_copy(response, write.is_lost)
+                    note_earlier_send(response, write.is_lost)
                     write.response = response
                     return response
 
@@ -138,7 +138,7 @@ def _sends_of(request: Any) -> int:
 
 
 def _has_retried(request: Any, response: Any, earlier_sends: int) -> bool:
-    """Return whether the caller's transport has itself sent more than one copy."""
+    """Return whether the caller's transport has itself sent the request more than once."""
     retries = getattr(getattr(response, "raw", None), "retries", None)
     return _sends_of(request) > earlier_sends + 1 or bool(retries and retries.history)
 
@@ -148,7 +148,7 @@ def _may_stream(response: Any, write: InvokedWrite) -> bool:
 
 
 def _invoked_exchange(request: Any, exchange: Exchange | None) -> Exchange | None:
-    """A GET that follows a redirect inherits the marks of the write."""
+    """A GET that follows a redirect inherits the headers and extensions of the write."""
     return exchange if exchange and exchange.invoked and exchange.invoked.method == request.method else None
 
 
@@ -163,7 +163,7 @@ class _HttpxSend(_Send):
             return self._send(request)
         return block(self._until_answered(request, exchange, {}, blocking=True))
 
-    async def _copy(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
+    async def _send_once(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
         response = self._send(request)
         if not _may_stream(response, write):
             with closing(response):
@@ -178,7 +178,7 @@ class _AsyncHttpxSend(_Send):
         with failing_one_call(request):
             return await self._until_answered(request, exchange, {}, blocking=not has_running_loop())
 
-    async def _copy(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
+    async def _send_once(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
         response = await self._send(request)
         if not _may_stream(response, write):
             async with aclosing(response):
@@ -192,7 +192,7 @@ class _RequestsSend(_Send):
             return self._send(request, *args, **options)
         return block(self._until_answered(request, exchange, options, blocking=True))
 
-    async def _copy(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
+    async def _send_once(self, request: Any, write: InvokedWrite, options: dict[str, Any]) -> Any:
         response = self._send(request, **options)
         if not _may_stream(response, write):
             response.content  # noqa: B018 (raises if the body is truncated)

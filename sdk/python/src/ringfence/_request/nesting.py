@@ -43,7 +43,7 @@ def _current_task() -> object:
 
 @contextmanager
 def enclosing(operation: Json, lease: LeaseState) -> Iterator[None]:
-    """Mark the calls in the block as made by the function of this operation."""
+    """Treat the calls in the block as made by the function of this operation."""
     caller = _Caller(operation, lease, threading.get_ident(), _current_task())
     token = _CALLERS.set((*(each for each in _CALLERS.get() if each.is_running), caller))
     try:

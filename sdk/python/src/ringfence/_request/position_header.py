@@ -72,7 +72,7 @@ class PositionHeader:
     versions: Mapping[str, str] = field(default_factory=dict)
     """The versions that those direct reads have seen. A resource that still has one does not conflict."""
     outdated: Sequence[str] = ()
-    """The resources of which the writer has no current copy, because of its own changes, oldest first."""
+    """The resources of which the writer has no current read, because of its own changes, oldest first."""
     bodies: Mapping[str, str] = field(default_factory=dict)
     """For direct reads that are newer than the request's body, the position on which that is based."""
     is_checked: bool = False

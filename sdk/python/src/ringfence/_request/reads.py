@@ -25,8 +25,8 @@ from .remembered import (
     COMPARED_METHODS,
     PendingWrite,
     Reader,
+    Refreshes,
     RememberedReads,
-    Renewals,
     direct_reads,
     url_of,
 )
@@ -64,8 +64,8 @@ class StepReads:
     reader: Reader
     target: str
     redone_for: str | None = None
-    """If the step runs again because of a 412, all of its direct reads are renewals for this target."""
-    renewed: Renewals = field(default_factory=dict)
+    """If the step runs again because of a 412, all of its direct reads are refreshes for this target."""
+    refreshed: Refreshes = field(default_factory=dict)
     read_urls: list[str] = field(default_factory=list)
     """The URLs that it has read after a write below them."""
     changes: list[Event] = field(default_factory=list)
@@ -162,38 +162,40 @@ class RunReads:
             self._has_indirect_read |= not direct
             self._conflicts |= dict.fromkeys(direct.keys() & self._conflicts.keys(), True)
             if step and step.redone_for:
-                step.reader.expect(step.redone_for, direct.keys() - step.renewed.get(step.redone_for, {}))
+                step.reader.expect(step.redone_for, direct.keys() - step.refreshed.get(step.redone_for, {}))
 
             parent = rejected[1] if rejected and rejected[0] is self else None
             for reader in dict.fromkeys(filter(None, (self.reader(), parent, rereader))):
-                was_outdated, renewals = reader.actions.note_read(url_of(*location)), reader.renew(direct)
+                was_outdated, refreshes = reader.actions.note_read(url_of(*location)), reader.refresh(direct)
                 events = reader.actions.note_shown(url_of(*location), direct)
                 if step and reader is step.reader:
                     step.changes += events
                     step.read_urls += [url_of(*location)] if was_outdated else []
-                    for target, reads in renewals.items():
-                        step.renewed.setdefault(target, {}).update(reads)
+                    for target, reads in refreshes.items():
+                        step.refreshed.setdefault(target, {}).update(reads)
                 # This task retries its own write, so the read is not for a later one.
-                for target in renewals:
+                for target in refreshes:
                     self.relay.reader.use_up(target)
             self.relay.note_read(direct, began)
 
     def note_conflict(self, write: PendingWrite, resources: list[str]) -> str | None:
         """Return the remedy if a new read has not counted, so that a retry loop would never finish."""
-        unrenewed = (name for name in resources if write.sent.direct.get(name) in (None, *write.sent.general))
-        recurring = [self._conflicts[name] for name in unrenewed if name in self._conflicts]
+        unrefreshed = (
+            name for name in resources if write.sent.direct.get(name) in (None, *write.sent.general)
+        )
+        recurring = [self._conflicts[name] for name in unrefreshed if name in self._conflicts]
         has_indirect_read, self._has_indirect_read = self._has_indirect_read, False
         self._conflicts |= dict.fromkeys(resources, False)
         if any(recurring):
             return _UNCOUNTED_READ
         return _INDIRECT_READ if recurring and has_indirect_read else None
 
-    def note_own_copy(self, origin: str, reader: Reader, received: PositionHeader) -> None:
+    def note_own_write(self, origin: str, reader: Reader, received: PositionHeader) -> None:
         # Two tasks with one ID would not conflict with each other.
         is_taken = any(
             each.writer == received.writer for each in self._readers.values() if each is not reader
         )
-        self.remembered.note_own_copy(origin, reader, replace(received, writer="") if is_taken else received)
+        self.remembered.note_own_write(origin, reader, replace(received, writer="") if is_taken else received)
 
     def note_success(self, write: PendingWrite, received: PositionHeader, is_replay: bool) -> None:
         self.remembered.note_success(write, received, is_replay)
@@ -273,7 +275,7 @@ class WriteReads:
 
     def _add_invocation_positions(self, request: Any, invocation: Invocation) -> None:
         service = self._reads.remembered.oldest_at(self._origin)
-        # After a first creation, the task has no older copy with which it could undo the write.
+        # After a first creation, the task has no older read with which it could undo the write.
         self._is_separate_writer = bool(service)
         if has_own_condition(request):
             return
@@ -318,16 +320,16 @@ class WriteReads:
             return self._note_rejection(self._write, request, response)
         return False
 
-    def note_own_copy(self, response: Any) -> None:
-        """Take note of the stored response to an earlier copy of this very write."""
+    def note_own_write(self, response: Any) -> None:
+        """Take note of the stored response to an earlier send of this very write."""
         received = _positions_in(response)
         with self._reads.lock:
             if self._is_separate_writer:
                 received = replace(received, writer="")
-            self._reads.note_own_copy(self._origin, self._reader, received)
+            self._reads.note_own_write(self._origin, self._reader, received)
 
     def note_changes(self, response: Any, is_save: bool = False) -> None:
-        """Take note of the resources that the write has changed, from its response or a stored copy."""
+        """Take note of the resources that the write has changed, from its response or a stored one."""
         with self._reads.lock:
             events = self._reader.actions.note_changes(self._url, *changes_in(response), is_save)
             if (step := self._reads.step()) and step.reader is self._reader:

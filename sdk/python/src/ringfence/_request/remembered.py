@@ -42,15 +42,15 @@ def direct_reads(header: PositionHeader) -> dict[str, DirectRead]:
     return {name: DirectRead(each, header.versions.get(name)) for name, each in header.direct.items()}
 
 
-Renewals = dict[str, dict[str, DirectRead]]
-"""By target, the reads that have renewed a resource."""
+Refreshes = dict[str, dict[str, DirectRead]]
+"""By target, the reads that have refreshed a resource."""
 
 
 class Reader:
     """A thread or task. What resolves its conflicts must not resolve those of another.
 
-    A renewal has a target, which names the writes that it counts for: a method with a URL, a step, or
-    `ALL_WRITES`. The reader's other writes may still be built on an earlier copy.
+    A refresh has a target, which names the writes that it counts for: a method with a URL, a step, or
+    `ALL_WRITES`. The reader's other writes may still be built on an earlier read.
     """
 
     def __init__(self) -> None:
@@ -67,15 +67,15 @@ class Reader:
         return self.actions.writer_at(url) or self.writer
 
     def expect(self, target: str, resources: Iterable[str]) -> None:
-        """Let the next direct read of each resource renew it."""
+        """Let the next direct read of each resource refresh it."""
         named = self._targets.get(target, {})
         put(self._targets, target, named, _MAX_TARGETS)
         for name in resources:
             put(named, name, None, 2 * MAX_DIRECT_READS)
 
-    def renew(self, reads: Mapping[str, DirectRead]) -> Renewals:
+    def refresh(self, reads: Mapping[str, DirectRead]) -> Refreshes:
         """Take the reads that are expected, and return them."""
-        taken: Renewals = {}
+        taken: Refreshes = {}
         for name, read in reads.items():
             put(self.latest, name, read)
         for target, named in self._targets.items():
@@ -85,16 +85,16 @@ class Reader:
                     taken.setdefault(target, {})[name] = read
         return taken
 
-    def renewed(self, *targets: str) -> dict[str, DirectRead]:
+    def refreshed(self, *targets: str) -> dict[str, DirectRead]:
         return {name: read for each in targets for name, read in self._targets.get(each, {}).items() if read}
 
     def use_up(self, target: str) -> None:
-        """Take note of a success. The next write to that URL may be other work, with an earlier copy."""
+        """Take note of a success. The next write to that URL may be other work, with an earlier read."""
         self._targets.pop(target, None)
 
     def restore(self, target: str, reads: Mapping[str, DirectRead]) -> None:
-        """Take the renewals of a replayed step, unless this reader has newer ones."""
-        known = self.renewed(target)
+        """Take the refreshes of a replayed step, unless this reader has newer ones."""
+        known = self.refreshed(target)
         self.expect(target, [])
         for name, read in reads.items():
             if name not in known or read.position >= known[name].position:
@@ -176,7 +176,7 @@ class RememberedReads:
         if not (service := self._services.get(origin)):
             return write
 
-        renewed = (lender or reader).renewed(ALL_WRITES, step, target)
+        refreshed = (lender or reader).refreshed(ALL_WRITES, step, target)
         general, bodies = self.oldest_at(origin), {}
         if self._has_unknown_reads:
             general = [FOREIGN]
@@ -184,8 +184,8 @@ class RememberedReads:
             write.outdated = reader.actions.outdated_resources(url, self.resource_at(url))
         if method in COMPARED_METHODS:
             write.body = f"{url} {digest}"
-            bodies = self._positions_behind_body(write, renewed, (lender or reader).latest, general)
-        write.sent = replace(_header(service, general, renewed), outdated=write.outdated, bodies=bodies)
+            bodies = self._positions_behind_body(write, refreshed, (lender or reader).latest, general)
+        write.sent = replace(_header(service, general, refreshed), outdated=write.outdated, bodies=bodies)
 
         # The route may require a direct read of its own resource.
         own = next(filter(None, map(self._resources.get, [url, *urls_above(url)])), None)
@@ -195,14 +195,14 @@ class RememberedReads:
     def _positions_behind_body(
         self,
         write: PendingWrite,
-        renewed: dict[str, DirectRead],
+        refreshed: dict[str, DirectRead],
         latest: Mapping[str, DirectRead],
         general: Sequence[str],
     ) -> dict[str, str]:
         """Return the older positions of a rejected body. A generic retry reads again, and resends it."""
         own = self.resource_at(write.url)
         if write.body not in self._stale_bodies:
-            write.seen = renewed | ({own: latest[own]} if own and own in latest else {})
+            write.seen = refreshed | ({own: latest[own]} if own and own in latest else {})
             return {}
 
         # Another ID could excuse the very change for which the body was rejected.
@@ -211,7 +211,7 @@ class RememberedReads:
         write.outdated += [each for each in rejected.outdated if each not in write.outdated]
 
         positions = {}
-        for name, read in renewed.items():
+        for name, read in refreshed.items():
             # The body does not depend on another row that the handler changes.
             if own and not f"{name}/".startswith(f"{own}/"):
                 continue
@@ -277,10 +277,10 @@ class RememberedReads:
         if not (is_anothers or reader.writer):
             reader.writer, reader.has_used_writer = received.writer, bool(received.writer)
 
-    def note_own_copy(self, origin: str, reader: Reader, received: PositionHeader) -> None:
-        """Continue from an earlier copy of a write, whose response was lost.
+    def note_own_write(self, origin: str, reader: Reader, received: PositionHeader) -> None:
+        """Continue from an earlier send of a write, whose response was lost.
 
-        The program now has that response, which is older than the run's reads may be. And without that copy's
+        The program now has that response, which is older than the run's reads may be. And without that send's
         writer ID, the next edit would conflict with it.
         """
         if not received.general:
@@ -290,12 +290,12 @@ class RememberedReads:
             reader.writer, reader.has_used_writer = received.writer, True
             self._restored_writers.add(received.writer)
 
-    def save(self, reader: Reader, renewed: Mapping[str, DirectRead]) -> dict[str, str]:
-        """Return the headers on which a step's result can be based, by origin. `renewed` has its renewals."""
+    def save(self, reader: Reader, refreshed: Mapping[str, DirectRead]) -> dict[str, str]:
+        """Return the headers on which a step's result can be based, by origin, given its refreshes."""
         if self._services:
             reader.writer = reader.writer or secrets.token_hex(16)
         return {
-            origin: str(replace(_header(service, self._general(service), renewed), writer=reader.writer))
+            origin: str(replace(_header(service, self._general(service), refreshed), writer=reader.writer))
             for origin, service in self._services.items()
         }
 

@@ -84,7 +84,9 @@ class Resends:
             return False
         (path, state), node = operation, self._session.nodes.preferred
         try:
-            return bool(block(self._session.attempt(Call("GET", path), node, POLL_S)).body["state"] != state)
+            return bool(
+                block(self._session.send_once(Call("GET", path), node, POLL_S)).body["state"] != state
+            )
         except Error as error:
             if error.status is None:
                 self._session.nodes.avoid(node)

@@ -30,9 +30,9 @@ class Verdict(NamedTuple):
     is_conflict: bool = False
     """Whether it otherwise calls its function again."""
     binds_key: bool = False
-    """Whether its later writes need this key, because another copy may still arrive."""
+    """Whether its later writes need this key, because another send may still arrive."""
     is_stored: bool = False
-    """Whether the target has an outcome for the key, so that no further copy can take effect."""
+    """Whether the target has an outcome for the key, so that no further send can take effect."""
 
 
 def verdict_of(response: Any, earlier: Earlier = "unseen") -> Verdict:
@@ -95,7 +95,7 @@ def _code_and_proof(response: Any) -> tuple[str | None, str]:
     code = field_of(response, "error") if status >= 400 else None
     if not (isinstance(code, str) and code in CODES and CODES[code][0] == status):
         return None, _proof_of_status(status)
-    # A guard checks the grant before it takes a lock, so no other copy has caused this error.
+    # A guard checks the grant before it takes a lock, so no other send has caused this error.
     if code == "busy" and field_of(response, "field") == "grant":
         return code, "Unavailable"
     return code, CODES[code][1]

@@ -5,7 +5,7 @@ import json
 from collections import deque
 
 # The library's public interface reads only an httpx response, and hides whether a message has an `id` of its
-# own, which marks the end of a revision. So pyproject.toml limits it to the versions that have these classes.
+# own, which ends a revision. So pyproject.toml limits it to the versions that have these classes.
 from httpx_sse._decoders import SSEDecoder, SSELineDecoder
 
 from .._common.types import Json

@@ -28,7 +28,7 @@ from .pool import Abort, NotSent, Pool, Request
 from .sockets import AsyncSocket, BlockingSocket
 
 # A healthy node responds within this time.
-ATTEMPT_TIMEOUT_S = 5.0
+SEND_TIMEOUT_S = 5.0
 # The same after a poll's own length. The sum of both must be below the 6 s for which a waiter keeps its
 # position without a poll, so that a poll that never reaches its node is replaced in time.
 POLL_TIMEOUT_S = 2.0
@@ -218,7 +218,7 @@ class Call:
 class Reply(NamedTuple):
     body: Any
     sent: float
-    """The send time of the attempt that got this response."""
+    """The time of the send that got this response."""
 
 
 @dataclass(frozen=True)
@@ -282,7 +282,7 @@ class Session:
         total_s = max(total_s, timeout_s) + call.poll_s
         return Request(node, call.method, data, timeout_s, timeout_s + call.poll_s, total_s)
 
-    async def attempt(self, call: Call, node: int, timeout_s: float) -> Reply:
+    async def send_once(self, call: Call, node: int, timeout_s: float) -> Reply:
         """Send a call once, without waiting for a permit. The caller must limit how many it sends at once."""
         request = self.build(call, node, timeout_s)
         return await self._exchange(self.nodes.pool(self.blocking or call.abort is not None), call, request)
@@ -322,7 +322,7 @@ class Session:
         untrusted: set[int] = set()
         tls_failure: Error | None = None
         deadline = now() + nodes.timeout_s + extra_s
-        limit_s = POLL_TIMEOUT_S if call.poll_s else ATTEMPT_TIMEOUT_S
+        limit_s = POLL_TIMEOUT_S if call.poll_s else SEND_TIMEOUT_S
         patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), limit_s)
         # A call that got its permit at the last moment would time out, and be in doubt for no reason.
         reserve_s = patience_s / 5

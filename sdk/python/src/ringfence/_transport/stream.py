@@ -18,7 +18,7 @@ from ..errors import Error
 from .deadline import Deadline
 from .events import Message, MessageParser
 from .http import Response
-from .session import ATTEMPT_TIMEOUT_S, Call, Session, backoff_s, is_transient, response_error
+from .session import SEND_TIMEOUT_S, Call, Session, backoff_s, is_transient, response_error
 
 T = TypeVar("T")
 
@@ -124,7 +124,7 @@ class Subscription:
         session.nodes.on_close.add(self.close)
         position = {"Last-Event-ID": self._after} if self._after else {}
         call = Call("GET", self._path, headers={"Ringfence-Heartbeats": "1", **position})
-        request = session.build(call, self._node, min(session.nodes.timeout_s, ATTEMPT_TIMEOUT_S))
+        request = session.build(call, self._node, min(session.nodes.timeout_s, SEND_TIMEOUT_S))
         self._response = response = await session.nodes.pool(session.blocking).open_stream(request)
         if not response.header("content-type").startswith("text/event-stream"):
             raise response_error(response.status, await response.read_body())

@@ -49,7 +49,7 @@ class BaseAgentJob(Generic[L]):
             raise InvalidRequest("`reads`, `delegates` and `guarded` take a list of names, and not a string")
         self._is_blocking: bool = lease._state.blocking
         roles = Roles(reads, delegates, guarded, exception_classes(no_effect))
-        self._rule: Rule = Rule(lease._state.strict_job, roles, self._framework)
+        self._rule: Rule = Rule(lease._state.held_job, roles, self._framework)
 
     def _has_ended(self, result: Any) -> bool:
         raise NotImplementedError

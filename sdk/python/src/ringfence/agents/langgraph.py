@@ -122,7 +122,7 @@ def _state_of(result: Any) -> Any:
 
 def _results_without_receipt(result: Any) -> Iterator[tuple[str, str]]:
     """Yield the tool and the call's ID for each such success in the last turn."""
-    # A state has no mark for the start of a run, and earlier turns may have had no job.
+    # A state does not show the start of a run, and earlier turns may have had no job.
     for message in reversed(_messages(_state_of(result), "messages")):
         if isinstance(message, HumanMessage):
             return

@@ -169,7 +169,7 @@ class Delivery:
         if not self._is_queued:
             return take()
 
-        # Redis also redelivers a job that merely outlasts the visibility timeout. Such a copy has the same
+        # Redis also redelivers a job that merely outlasts the visibility timeout. The duplicate has the same
         # number, so it replaces no worker. It waits in the queue, where it occupies none.
         return take(attempt=self.task.request.retries + 1, wait=0)
 

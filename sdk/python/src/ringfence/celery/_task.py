@@ -46,7 +46,7 @@ def assigned_task(
     A finished job does not run again. Its task keeps its stored result, and returns `None` if it has none.
     Only the delivery that finishes the job continues a chain, calls links or counts towards a chord. If its
     worker dies just before that, the next delivery fails with `AssignmentFinished`, which runs the error
-    handlers. Without stored results, a mere copy of the message does so too.
+    handlers. Without stored results, a mere duplicate of the message does so too.
 
     `ApprovalDenied`, `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and
     `WriteLost` fail the task, whatever `autoretry_for` lists. So does an error whose `response` is a
@@ -177,6 +177,6 @@ def _cancel_revoked(sender: object, request: Any, terminated: bool, **_: Any) ->
     if isinstance(sender, AssignedTask) and request.args:
         delivery = sender.delivery_of(request.args[0])
         delivery.follow_continuation()
-        # Only `terminate` stops a job that has started, even if a copy of its message is revoked.
+        # Only `terminate` stops a job that has started, even if a duplicate of its message is revoked.
         if terminated or not delivery.has_worker():
             delivery.cancel()

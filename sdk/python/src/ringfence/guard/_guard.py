@@ -65,12 +65,12 @@ class Guard:
     as in Django. Its own statements bypass the ORM's query log, and it logs to `ringfence.guard`.
 
     The guard calls `agent` after middleware, Flask's hooks, FastAPI's dependencies and Django REST
-    framework's authentication, but before a view's decorators. It marks an agent's statements in psycopg 3,
+    framework's authentication, but before a view's decorators. It tags an agent's statements in psycopg 3,
     asyncpg and any SQLAlchemy engine for PostgreSQL, so that they cannot change a protected row outside a
     guarded write.
 
-    It cannot mark a statement of another driver or process, one sent through psycopg's `pgconn`, or one in a
-    thread or a queue that lacks the request's context variables. With psycopg2, it marks only what SQLAlchemy
+    It cannot tag a statement of another driver or process, one sent through psycopg's `pgconn`, or one in a
+    thread or a queue that lacks the request's context variables. With psycopg2, it tags only what SQLAlchemy
     executes, and not a raw connection's statement or the `FETCH` of a streamed result. It also misses an
     agent that authenticates only inside a WebSocket or a Socket.IO event, because `agent` gets the request
     that opens the connection.
@@ -459,7 +459,7 @@ class Guard:
         """Commit a grant's high-water marks before its write if necessary."""
         # A new incarnation locks every scope until it commits. A pooler may have no second connection.
         is_new = grant["inc"] not in self._incarnations and not (db.is_pooled and db.in_transaction())
-        # The application may roll back its own transaction, and the marks must survive that.
+        # The application may roll back its own transaction, and the fences must survive that.
         if is_new or not commit:
             await db.blocking(lambda: self._observe_once(_lease_claims(grant)))
             self._incarnations.add(grant["inc"])

@@ -26,7 +26,6 @@ from ._django.closed import warn_of_closed_parts
 from ._django.database import Django, connection_of
 from ._django.direct_reads import warn_of_unreadable
 from ._django.etags import arrival_headers, read_value
-from ._django.marks import mark_requests
 from ._django.messages import from_native, hide_version, read_request, render_error, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
 from ._django.other_databases import checking_other_databases
@@ -34,6 +33,7 @@ from ._django.patches import count_durable_blocks
 from ._django.positions import accept_arrival, add_position, environment_of, limit_caching_of
 from ._django.router import PrimaryRouter, route_reads
 from ._django.screening import refuser_of, screen, screeners_of, screening_of
+from ._django.tags import tag_requests
 from ._django.tests import require_checkable, support_tests
 from ._django.view_sets import Selector, ViewSets
 from ._django.views import (
@@ -46,7 +46,7 @@ from ._django.views import (
 )
 from ._guard import Guard
 from ._protection.caching import limit_caching
-from ._protection.etags import TaggedRead, is_agents_read
+from ._protection.etags import EtagRead, is_agents_read
 from ._protection.positions import require_arrival
 from ._route import siblings
 from ._route.operations import Operations
@@ -112,7 +112,7 @@ def guarded(
         raise ConfigurationError("methods is a string; pass a list of names")
     allowed = [method.upper() for method in methods]
     support_tests(guard, using)
-    mark_requests()
+    tag_requests()
     count_durable_blocks()
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
@@ -217,7 +217,7 @@ def endpoint(
     """
     declared = OperationEndpoint(guard, operations, prefix, view, using, max_body_bytes)
     support_tests(guard, using)
-    mark_requests()
+    tag_requests()
     count_durable_blocks()
 
     def sync_view(native: HttpRequest, **params: Any) -> Any:
@@ -330,7 +330,7 @@ def etag(
     If its URL has a slug instead of the key, pass `None`, and set the response's `Ringfence-Resource`.
     """
     guard._services.uses_positions |= bool(direct)
-    read = TaggedRead(resource, functools.partial(read_value, using), using, direct)
+    read = EtagRead(resource, functools.partial(read_value, using), using, direct)
 
     def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str] | None:
         if request.method not in ("GET", "HEAD"):

@@ -31,8 +31,8 @@ from ._common.rejection import Json, Rejection
 from ._database.coroutines import run_blocking
 from ._database.drivers import is_scoped_session, outage_response
 from ._database.loans import lender_of, require_database, source_of
-from ._database.marks import in_request, request_mark
 from ._database.request_state import tracking_request
+from ._database.tags import in_request, request_tag
 from ._flask.restful import represent
 from ._guard import Guard
 from ._protection.caching import limit_caching
@@ -50,13 +50,13 @@ from ._web.screening import (
     SCREENING,
     Screening,
     explain_failed_read,
-    mark_on_arrival,
     one_per_guard,
     refuser_among,
     require_screened,
+    tag_on_arrival,
 )
 from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of, served_by
-from ._web.streams import marked_chunks
+from ._web.streams import tagged_chunks
 from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._write.write import Write
 
@@ -243,21 +243,21 @@ def _track_requests(app: flask.Flask, screeners: list[Endpoint]) -> None:
 
     def wsgi_app(environ: Any, start_response: Any) -> Any:
         method, names = environ["REQUEST_METHOD"], list(EnvironHeaders(environ).keys())
-        mark = mark_on_arrival(lambda: screeners, method, get_path_info(environ), names)
+        tag = tag_on_arrival(lambda: screeners, method, get_path_info(environ), names)
         has_grant = "HTTP_RINGFENCE_GRANT" in environ
 
         def end() -> None:
-            mark.has_ended = True
+            tag.has_ended = True
 
         try:
-            with in_request(mark), nullcontext() if method in READ_METHODS else tracking_request(has_grant):
+            with in_request(tag), nullcontext() if method in READ_METHODS else tracking_request(has_grant):
                 body = plain_app(environ, start_response)
         except BaseException:
             end()
             raise
-        if not mark.applies():
+        if not tag.applies():
             return body
-        return ClosingIterator(marked_chunks(mark, body), [end, getattr(body, "close", bool)])
+        return ClosingIterator(tagged_chunks(tag, body), [end, getattr(body, "close", bool)])
 
     app.wsgi_app = wsgi_app  # type: ignore[method-assign]
 
@@ -331,7 +331,7 @@ def _serve_lookups(app: flask.Flask, endpoints: list[Endpoint]) -> None:
 def _explain_failure(app: flask.Flask, response: flask.Response, **_: object) -> None:
     if response.status_code != 500:
         return
-    if problem := explain_failed_read(request_mark(), flask.request.method, flask.request.path):
+    if problem := explain_failed_read(request_tag(), flask.request.method, flask.request.path):
         response.status_code, response.data = problem.status, problem.body
         response.headers.remove("content-encoding")
         response.headers.update(problem.headers)
@@ -363,14 +363,14 @@ def _hide_version(app: flask.Flask, **_: object) -> None:
 
 
 @flask.request_started.connect
-def _tag_read(app: flask.Flask, **_: object) -> None:
+def _read_etag(app: flask.Flask, **_: object) -> None:
     request = flask.request
     if request.method not in ("GET", "HEAD") or not (read := read_of(_view(app, request.endpoint, "GET"))):
         return
     headers = read.headers(request.view_args or {})
 
     @flask.after_this_request
-    def tag(response: flask.Response) -> flask.Response:
+    def add_etag(response: flask.Response) -> flask.Response:
         if response.status_code < 300 and is_agents_read(request.headers.keys()):
             for name, value in headers.items():
                 response.headers.setdefault(name, value)

@@ -51,7 +51,7 @@ def protect_models(
             its rows. The agent and its whole tenant can read a summary.
         generated: The columns that get a new value in each run of a handler, such as `"orders.code"`,
             besides a primary key whose default is a function. An approval does not bind their values.
-        soft_delete: The timestamps and booleans that mark a row as deleted, such as `"orders.deleted_at"`.
+        soft_delete: The timestamps and booleans that flag a row as deleted, such as `"orders.deleted_at"`.
 
     Raises:
         ConfigurationError: A table's parent is not known. The error has the candidates for `parts`.

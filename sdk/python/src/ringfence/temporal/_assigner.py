@@ -34,7 +34,7 @@ ASSIGN = "ringfence.assign"
 CANCEL = "ringfence.cancel_assignment"
 CONTINUE = "ringfence.continue_job"
 QUEUE_SUFFIX = "-ringfence"
-# Marks the ID of an activity that pauses for approvals.
+# Identifies, in its ID, an activity that pauses for approvals.
 WAITS_SUFFIX = "-waits-for-approval"
 
 # Less than the time for which a job keeps its position in the queue without a request.

@@ -20,7 +20,7 @@ from ..errors import (
 
 @contextmanager
 def classified_errors() -> Iterator[None]:
-    """Skip the rest of the block if the job has finished, and mark final errors as non-retryable."""
+    """Skip the rest of the block if the job has finished, and flag final errors as non-retryable."""
     try:
         yield
     except AssignmentFinished:
@@ -34,7 +34,7 @@ def classified_errors() -> Iterator[None]:
 
 @contextmanager
 def classified_job_errors() -> Iterator[None]:
-    """Mark the errors that need a person as non-retryable. Any other may be about a different job."""
+    """Flag the errors that need a person as non-retryable. Any other may be about a different job."""
     try:
         yield
     except Exception as error:

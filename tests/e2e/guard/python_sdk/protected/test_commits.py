@@ -135,14 +135,14 @@ async def test_a_retry_does_not_pay_again_after_a_committed_marker(guard, db, no
     assert result(await execute(guard, db, request, handler)) == (200, "replayed")
 
 
-def test_a_copy_of_the_request_waits_while_the_handler_goes_on(note, shared_dsn):
-    def send_copy():
+def test_a_resend_waits_while_the_handler_goes_on(note, shared_dsn):
+    def resend():
         with psycopg.connect(shared_dsn) as other:
-            copies.append(result(note.write(headers, db=other)))
+            resends.append(result(note.write(headers, db=other)))
 
-    copies, headers = [], note.headers()
-    assert result(note.write(headers, steps(note, APPEND, "commit", send_copy))) == CREATED
-    assert (copies, note.text) == ([(409, "operation_in_progress")], "old!")
+    resends, headers = [], note.headers()
+    assert result(note.write(headers, steps(note, APPEND, "commit", resend))) == CREATED
+    assert (resends, note.text) == ([(409, "operation_in_progress")], "old!")
 
 
 def test_a_commit_without_changes_leaves_the_key_free(note):

@@ -1,4 +1,4 @@
-"""Each public way in which a driver sends a statement gives it the mark of an agent's request."""
+"""Each public way in which a driver sends a statement gives it the tag of an agent's request."""
 
 import io
 from contextlib import suppress
@@ -36,7 +36,7 @@ class Statement:
 
 
 @pytest.fixture
-def assert_marked(guard, note, shared_dsn):
+def assert_tagged(guard, note, shared_dsn):
     """Check functions that send a `Statement` through a helper's own connection."""
 
     async def as_agent(db, send, statement):
@@ -55,7 +55,7 @@ def assert_marked(guard, note, shared_dsn):
             for count, (name, send) in enumerate(ways.items()):
                 # The person comes second, and so would get a statement that was prepared for the agent.
                 with pytest.raises(ConfigurationError, match="outside a guarded write"):
-                    pytest.fail(f"{name} is not marked: {await as_agent(db, send, change)}")
+                    pytest.fail(f"{name} is not tagged: {await as_agent(db, send, change)}")
                 await resolved(send(change))
                 assert await as_agent(db, send, harmless) == (200, "created"), name
                 assert note.sql("SELECT count(*) FROM comments WHERE note_id = {id}") == count + 1, name
@@ -63,7 +63,7 @@ def assert_marked(guard, note, shared_dsn):
     return check
 
 
-async def test_psycopg(assert_marked, shared_dsn):
+async def test_psycopg(assert_tagged, shared_dsn):
     def copy_in(it):
         with db.cursor().copy(it.copy_in) as copy:
             copy.write_row([it.id])
@@ -81,7 +81,7 @@ async def test_psycopg(assert_marked, shared_dsn):
             read(cursor.execute(it.query))
 
     with psycopg.connect(shared_dsn, autocommit=True) as db:
-        await assert_marked(
+        await assert_tagged(
             {
                 "bytes": lambda it: db.execute(query=it.query.encode()),
                 "prepared": lambda it: db.execute(sql.SQL(it.query), prepare=True),
@@ -104,7 +104,7 @@ def hold(db, statement):
         cursor.execute(statement.query)
 
 
-async def test_async_psycopg(assert_marked, shared_dsn):
+async def test_async_psycopg(assert_tagged, shared_dsn):
     async def stream(it):
         return [row async for row in db.cursor().stream(it.query)]
 
@@ -121,7 +121,7 @@ async def test_async_psycopg(assert_marked, shared_dsn):
             await (await cursor.execute(it.query)).fetchall()
 
     async with await psycopg.AsyncConnection.connect(shared_dsn, autocommit=True) as db:
-        await assert_marked(
+        await assert_tagged(
             {
                 "prepared": lambda it: db.execute(it.query, prepare=True),
                 "executemany": lambda it: db.cursor().executemany(it.query, [()]),
@@ -135,7 +135,7 @@ async def test_async_psycopg(assert_marked, shared_dsn):
         )
 
 
-async def test_asyncpg(assert_marked, note, shared_dsn):
+async def test_asyncpg(assert_tagged, note, shared_dsn):
     async def in_transaction(read, cursor):
         async with db.transaction():
             await read(cursor)
@@ -184,11 +184,11 @@ async def test_asyncpg(assert_marked, note, shared_dsn):
             rows = [[()]] if name.endswith("many") else []
             ways[name] = lambda it, name=name, rows=rows: getattr(db, name)(it.query, *rows)
             ways[f"prepared {name}"] = lambda it, name=name, rows=rows: getattr(kept[it.query], name)(*rows)
-        await assert_marked(ways)
+        await assert_tagged(ways)
 
 
 @pytest.mark.parametrize("driver", ["psycopg2", "asyncpg"])
-async def test_sqlalchemy(assert_marked, shared_dsn, driver):
+async def test_sqlalchemy(assert_tagged, shared_dsn, driver):
     async def send(work, statement):
         if driver == "psycopg2":
             with create_engine(url_of(shared_dsn, driver), poolclass=NullPool).begin() as connection:
@@ -204,4 +204,4 @@ async def test_sqlalchemy(assert_marked, shared_dsn, driver):
         ways["stream"] = lambda db, query: list(
             db.execution_options(stream_results=True).execute(text(query))
         )
-    await assert_marked({name: lambda it, work=work: send(work, it) for name, work in ways.items()})
+    await assert_tagged({name: lambda it, work=work: send(work, it) for name, work in ways.items()})

@@ -11,7 +11,7 @@ from .test_adapters import ADAPTERS, fastapi_client
 
 
 def readers(client, note, headers):
-    """Return the accounts that get the response. A strict job needs the outcome even without credentials."""
+    """Return the accounts that get the response. A job needs the outcome even without credentials."""
     key, shown = headers["Idempotency-Key"], []
     lookup = {
         "Ringfence-Grant": headers["Ringfence-Grant"],

@@ -172,7 +172,7 @@ async def test_a_write_that_asks_its_client_fails_instead_of_waiting(service, no
 
 
 @pytest.mark.parametrize("method", ["initialize", "ping"])
-def test_only_the_tasks_of_an_agents_session_stay_marked(shared_dsn, engine, note, method):
+def test_only_the_tasks_of_an_agents_session_stay_tagged(shared_dsn, engine, note, method):
     """Version 1 of the SDK runs a session's tools in the context of its `initialize`."""
     guard, contexts = Guard(shared_dsn, agent=agent_of), []
 

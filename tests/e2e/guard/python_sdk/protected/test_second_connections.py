@@ -112,7 +112,7 @@ def test_hooks_and_tasks_write_after_the_commit(note, second, engine):
 
 
 @pytest.mark.anyio
-async def test_asyncpg_is_marked_but_not_in_a_task_that_follows_the_handler(guard, note, shared_dsn):
+async def test_asyncpg_is_tagged_but_not_in_a_task_that_follows_the_handler(guard, note, shared_dsn):
     async def start_task(_):
         tasks.append(asyncio.create_task(helper.execute(APPEND.format(id=note.id))))
 
@@ -152,8 +152,8 @@ def test_a_conflict_with_a_person_is_not_stored(note, second, query):
     assert result(note.write(headers, versioned=False, positions=False)) == CREATED
 
 
-def test_a_change_that_the_guard_cannot_mark_is_not_repeated(note):
-    """`note.sql` is not marked, like a statement of psycopg2."""
+def test_a_change_that_the_guard_cannot_tag_is_not_repeated(note):
+    """`note.sql` is not tagged, like a statement of psycopg2."""
 
     headers = note.headers()
     for _ in "12":

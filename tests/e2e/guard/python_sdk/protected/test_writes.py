@@ -27,7 +27,7 @@ EFFECTS = pytest.mark.parametrize("effect", [None, ExternalEffect(60)], ids=["pl
         "DELETE FROM notes WHERE id = {id}; INSERT INTO notes (id) VALUES ({id})",
         f"{EDIT}; COMMIT; UPDATE notes SET text = 'old' WHERE id = {{id}}",
     ],
-    ids=["edit", "bulk", "child", "recreated", "old copy"],
+    ids=["edit", "bulk", "child", "recreated", "old values"],
 )
 def test_any_change_since_the_read_is_stale(note, change):
     headers = note.headers()

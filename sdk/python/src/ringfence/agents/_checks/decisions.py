@@ -101,7 +101,7 @@ def unguarded_failure(ledger: Ledger, roles: Roles, state: AttemptState) -> Outc
 
 
 def unknown_write(ledger: Ledger, entry: Entry, state: AttemptState) -> OutcomeUnknown:
-    # A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
+    # A guard can rule out a late send only once a takeover has fenced the attempt that sent it.
     if entry.target and not entry.operation and entry.number not in state.left_unknown:
         return OutcomeUnknown(
             f"the call {entry.name!r} may have taken effect, so this attempt cannot write or finish; "

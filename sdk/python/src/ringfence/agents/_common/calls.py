@@ -153,11 +153,11 @@ class Framework:
     rejects_arguments: Callable[[BaseException], bool] = lambda error: False
     """Whether an exception is a tool's request that the model correct its arguments."""
     answer_advice: str = ""
-    """A sentence on how to mark a result that a person has given in place of a tool."""
+    """A sentence on how to flag a result that a person has given in place of a tool."""
 
 
 class ErrorResult(Exception):
-    """Carries a result that a tool has marked as an error through the rule, for which it is a failure."""
+    """Carries a result that a tool has flagged as an error through the rule, for which it is a failure."""
 
 
 def position_of(call: Any, calls: Sequence[Any], id_of: Callable[[Any], object]) -> int:

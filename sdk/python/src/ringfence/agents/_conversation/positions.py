@@ -124,9 +124,9 @@ class Positions:
                 self._actions.note_changes(url_of("", fields[0]), fields[1], changed, is_save=False)
             elif kind == READ:
                 self._resources[url_of("", fields[1])] = fields[0]
-                self._note_copy(fields[1])
+                self._note_current(fields[1])
             elif kind == SAVED:
-                self._note_copy(fields[0])
+                self._note_current(fields[0])
             # A chat that copied these from job to job would never get past an old change.
             elif kind == OLDEST and fields[0] == self._job:
                 self._add(*fields[1:])
@@ -137,7 +137,7 @@ class Positions:
             elif kind == WRITER and fields[0] == self._job:
                 self._writers[self._current(fields[1])] = fields[2]
 
-    def _note_copy(self, path: str) -> None:
+    def _note_current(self, path: str) -> None:
         self._actions.note_read(url_of("", path))
         self._actions.note_shown(url_of("", path), ())
 
@@ -176,7 +176,7 @@ class Positions:
         return self._actions.is_outdated(url_of("", path))
 
     def outdated_resources(self, path: str) -> list[str]:
-        """Return the resources that the conversation has changed since it read its copy of a path."""
+        """Return the resources that the conversation has changed since it read a path."""
         return self._actions.outdated_resources(url_of("", path), self._resources.get(url_of("", path)))
 
     def of_new_epochs(self, positions: Iterable[str]) -> list[str]:

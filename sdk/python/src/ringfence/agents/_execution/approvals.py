@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ..._common.types import Json
-from ..._job.job import StrictJob
+from ..._job.job import HeldJob
 from ..._transport.session import Session, route
 from ...errors import Error, Gone, NotFound
 from .._common.calls import UnappliedCall
@@ -14,7 +14,7 @@ from .._history.ledger import Ledger, Record
 from .._history.table import Request, Row, awaits_approval, operations_to_read, request_of, row_of
 
 
-async def rows_of(job: StrictJob, session: Session, records: Sequence[Record]) -> list[Row]:
+async def rows_of(job: HeldJob, session: Session, records: Sequence[Record]) -> list[Row]:
     """Return the present state of each call."""
     requests = {}
     try:
@@ -27,7 +27,7 @@ async def rows_of(job: StrictJob, session: Session, records: Sequence[Record]) -
     return [row_of(each, requests) for each in records]
 
 
-async def operations_by_step(job: StrictJob, session: Session, records: Sequence[Record]) -> dict[str, Json]:
+async def operations_by_step(job: HeldJob, session: Session, records: Sequence[Record]) -> dict[str, Json]:
     """Return the operations of the unfinished steps of these calls."""
     operations = {}
     try:
@@ -43,7 +43,7 @@ async def operations_by_step(job: StrictJob, session: Session, records: Sequence
 
 
 async def without_unapproved_replacements(
-    job: StrictJob, session: Session, ledger: Ledger, rows: Sequence[Row], calls: Sequence[UnappliedCall]
+    job: HeldJob, session: Session, ledger: Ledger, rows: Sequence[Row], calls: Sequence[UnappliedCall]
 ) -> list[UnappliedCall]:
     """Drop the later writes of each approved call, unless one by its tool was approved too.
 

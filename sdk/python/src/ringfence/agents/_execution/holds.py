@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from itertools import dropwhile
 
-from ..._job.job import StrictJob
+from ..._job.job import HeldJob
 from ..._transport.session import Session
 from .._common import receipts as _receipts
 from .._common.calls import Call, Outcome
@@ -22,7 +22,7 @@ MAX_RESOURCES = 20
 
 
 class Holds:
-    def __init__(self, job: StrictJob, steps: Steps, reads: Reads) -> None:
+    def __init__(self, job: HeldJob, steps: Steps, reads: Reads) -> None:
         self._job, self._name, self._steps, self._reads = job, job.lease.job, steps, reads
         self._turns = Turns()
         self._first_replies: dict[str, tuple[str, bool]] = {}

@@ -68,7 +68,7 @@ class ToolRun:
         return is_done
 
     async def _resend(self, step: Step, request: Any) -> bool:
-        """Return whether another copy of an unanswered write has succeeded."""
+        """Return whether another send of an unanswered write has succeeded."""
         if (body := _body_of(request)) is None:
             return False
 
@@ -112,7 +112,7 @@ class ToolRun:
 
 
 class _Replay(Observer):
-    """Lets only a copy of the last write through. A step refuses any write while `has_written` is set."""
+    """Lets only a resend of the last write through. A step refuses any write while `has_written` is set."""
 
     is_guarded = True
 
@@ -126,8 +126,8 @@ class _Replay(Observer):
         self._writing.on_read(request, response, is_gateway)
 
     def on_write(self, request: Any, is_gateway: bool) -> Resend | None:
-        is_copy = self._content and self._content == _content_of(request)
-        self._step.has_written = self.is_done or not is_copy
+        is_resend = self._content and self._content == _content_of(request)
+        self._step.has_written = self.is_done or not is_resend
         if self._step.has_written:
             return None
         resend = self._writing.on_write(request, is_gateway)

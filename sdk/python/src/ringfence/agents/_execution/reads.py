@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection
 from itertools import accumulate, pairwise
 from typing import Any
 
-from ..._job.job import StrictJob
+from ..._job.job import HeldJob
 from ..._job.observer import OBSERVER, setting
 from ..._transport.session import Session
 from .._checks.conflicts import Conflicts
@@ -22,7 +22,7 @@ from .requests import Reading
 class Reads:
     """An error carries no receipt, so this attempt retains what each conversation's errors have shown."""
 
-    def __init__(self, job: StrictJob, turns: Turns, tools: Collection[str]) -> None:
+    def __init__(self, job: HeldJob, turns: Turns, tools: Collection[str]) -> None:
         self._job, self._name, self._turns, self._tools = job, job.lease.job, turns, tools
         self._gone: dict[str, set[Read]] = {}
         self._failed: set[tuple[str, str]] = set()
@@ -38,7 +38,7 @@ class Reads:
     ) -> Outcome:
         reading = Reading(call.tool)
         async with self._turns.take(session.blocking, group=call.reply) as turn:
-            start = await self._job.mark(session)
+            start = await self._job.read_boundary(session)
             try:
                 with setting(OBSERVER, reading):
                     value = await session.io.call(function)
@@ -50,7 +50,7 @@ class Reads:
                     self._absences.append((call, reading.receipts))
                     self._note_rereads(versions, reading)
                 raise
-            end = await self._job.mark(session)
+            end = await self._job.read_boundary(session)
             rereads = self._note_rereads(versions, reading)
 
         # The window also covers the reads of overlapping calls, which the model sees only if those succeed.

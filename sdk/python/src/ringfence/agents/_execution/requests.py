@@ -225,7 +225,7 @@ class Write:
         self._precondition = _Precondition()
         self._path = urlsplit(str(request.url)).path
         self._is_new_writer = request.method == "PUT" and call.positions.seen.is_outdated(self._path)
-        """Whether the write's copy may be older than the conversation's own action, which it would undo."""
+        """Whether the write's read may be older than the conversation's own action, which it would undo."""
         self._outdated = call.positions.seen.outdated_resources(self._path) if request.method == "PUT" else []
         """The resources for which that is known."""
 
@@ -336,7 +336,7 @@ class Write:
         return False
 
     def note_changes(self, response: Any) -> None:
-        """Take note of the resources that the write has changed, from its response or a stored copy."""
+        """Take note of the resources that the write has changed, from its response or a stored one."""
         subject, changed = changes_in(response)
         if changed is not None:
             self._call.advance([receipt_of(_receipts.CHANGED, self._path, subject, "=".join(changed))])

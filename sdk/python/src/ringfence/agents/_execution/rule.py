@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from ..._common.log import warn_once
-from ..._job.job import StrictJob
+from ..._job.job import HeldJob
 from ..._transport.session import Session
 from ...errors import Conflict, Error, LeaseLost, StepError, WriteLost
 from .._checks.decisions import AttemptState, Decision, Roles, decide_write, unguarded_failure, unknown_write
@@ -66,7 +66,7 @@ _FRAME: ContextVar[_Frame | None] = ContextVar("ringfence_tool_call", default=No
 class Rule:
     """The tool calls of one attempt at a job."""
 
-    def __init__(self, job: StrictJob, roles: Roles, framework: Framework) -> None:
+    def __init__(self, job: HeldJob, roles: Roles, framework: Framework) -> None:
         if job.finish_refusal:
             raise StepError("the lease already has an AgentJob; use that one for all agents of the job")
         job.finish_refusal = (

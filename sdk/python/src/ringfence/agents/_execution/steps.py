@@ -11,7 +11,7 @@ from typing import Any
 from ..._common.dual import block
 from ..._job import records
 from ..._job.call import call_step
-from ..._job.job import StrictJob
+from ..._job.job import HeldJob
 from ..._job.observer import OBSERVER, setting
 from ..._lease.step_context import current_step
 from ..._request.position_header import PositionHeader
@@ -75,7 +75,7 @@ def _failure_of(error: Exception, writing: Writing) -> Failure | None:
 
 class Steps:
     def __init__(
-        self, job: StrictJob, framework: Framework, no_effect: tuple[type[BaseException], ...]
+        self, job: HeldJob, framework: Framework, no_effect: tuple[type[BaseException], ...]
     ) -> None:
         self._job, self._framework, self._no_effect = job, framework, no_effect
         self._results: dict[str, Stored] = {}
@@ -268,12 +268,10 @@ class Steps:
         if earlier and earlier.label.failure and not earlier.is_refused:
             return earlier.label.failure
 
-        has_attempted = record.subjects or record.is_cut_off
+        has_tried = record.subjects or record.is_cut_off
         # A write of another client leaves no trace if its server or the gateway is down.
         may_hide_outage = writing.has_met_outage or self._job.is_adopting
-        if not (has_attempted or may_hide_outage) and any(
-            map(self._framework.rejects_arguments, causes(error))
-        ):
+        if not (has_tried or may_hide_outage) and any(map(self._framework.rejects_arguments, causes(error))):
             return Failure(REFUSED)
         return None
 

@@ -22,7 +22,7 @@ class _Observer:
 
 
 async def successful(server: Any, work: Awaitable[Any]) -> Any:
-    """Return the output of a call to that server, or raise it if the server has marked it as an error."""
+    """Return the output of a call to that server, or raise it if the server has flagged it as an error."""
     if not isinstance(server.call_tool, _Observer):
         server.call_tool = _Observer(server.call_tool)
 

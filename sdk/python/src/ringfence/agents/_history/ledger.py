@@ -108,10 +108,10 @@ class Record:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether the call has attempted a recorded write, and has then failed or crashed."""
+        """Whether the call has tried a recorded write, and has then failed or crashed."""
         entry = self.entry
-        has_attempted = bool(entry.target or entry.is_stale or entry.is_rejected)
-        return has_attempted and not (entry.is_finished or entry.resolution)
+        has_tried = bool(entry.target or entry.is_stale or entry.is_rejected)
+        return has_tried and not (entry.is_finished or entry.resolution)
 
     def is_within(self, conversation: str) -> bool:
         """Return whether the call belongs to that conversation or to one of its sub-agents."""

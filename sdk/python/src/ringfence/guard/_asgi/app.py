@@ -37,8 +37,8 @@ from .._common.rejection import Json, Rejection
 from .._database.coroutines import resolved
 from .._database.drivers import outage_response
 from .._database.loans import lender_of
-from .._database.marks import RequestMark, in_request
 from .._database.request_state import tracking_request
+from .._database.tags import RequestTag, in_request
 from .._guard import Guard
 from .._protection.etags import read_of
 from .._route import siblings
@@ -47,9 +47,9 @@ from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
 from .._route.route import Route as Declaration
 from .._route.sharing import READ_METHODS, account_from, is_read
 from .._web.discovery import ReadRoute, describe_routes, discovery_document
-from .._web.screening import SCREENING, explain_failed_read, mark_on_arrival, one_per_guard
+from .._web.screening import SCREENING, explain_failed_read, one_per_guard, tag_on_arrival
 from .._web.startup import Endpoint, checking, endpoint_of, served_by
-from .etags import tagging
+from .etags import adding_etag
 from .lookups import AccountOf, Flatten, LookupMiddleware
 from .positions import PositionMiddleware
 from .screening import Defer, ScreeningMiddleware, path_of
@@ -57,8 +57,8 @@ from .screening import Defer, ScreeningMiddleware, path_of
 Check = Callable[[Endpoint, Any, Scope], Awaitable[None]]
 """Checks an endpoint's database, given the framework's route and the scope of a request without inputs."""
 
-# The key in a scope for its mark, which a mounted application must not replace.
-_MARK = "ringfence.mark"
+# The key in a scope for its tag, which a mounted application must not replace.
+_TAG = "ringfence.tag"
 
 
 async def read_request(request: requests.Request, form: bool) -> Request:
@@ -291,33 +291,33 @@ class _ArrivalMiddleware:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] not in ("http", "websocket") or _MARK in scope:
+        if scope["type"] not in ("http", "websocket") or _TAG in scope:
             return await self._serve(scope, receive, send)
 
         names = Headers(scope=scope).keys()
-        mark = scope[_MARK] = mark_on_arrival(self._guards, scope.get("method", "GET"), path_of(scope), names)
+        tag = scope[_TAG] = tag_on_arrival(self._guards, scope.get("method", "GET"), path_of(scope), names)
         try:
-            with in_request(mark):
+            with in_request(tag):
                 is_read = scope.get("method") in READ_METHODS
-                await (_explaining(self._serve, mark) if is_read else self._serve)(scope, receive, send)
+                await (_explaining(self._serve, tag) if is_read else self._serve)(scope, receive, send)
         finally:
-            mark.has_ended = True
+            tag.has_ended = True
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         scope.setdefault(RECEIVED_AT, time.monotonic())
-        send = await tagging(self._owner.routes, self._flatten, scope, send, self._inner.takes_position)
+        send = await adding_etag(self._owner.routes, self._flatten, scope, send, self._inner.takes_position)
         with tracking(scope) if scope.get("method", "GET") not in READ_METHODS else nullcontext():
             await self._inner(scope, receive, send)
 
 
-def _explaining(app: ASGIApp, mark: RequestMark) -> ASGIApp:
+def _explaining(app: ASGIApp, tag: RequestTag) -> ASGIApp:
     """Replace the 500 of a read that has tried to change a protected row."""
 
     async def call(scope: Scope, receive: Receive, send: Send) -> None:
         has_responded = is_replaced = False
 
         async def replace() -> bool:
-            if response := explain_failed_read(mark, scope["method"], path_of(scope)):
+            if response := explain_failed_read(tag, scope["method"], path_of(scope)):
                 await to_native(response)(scope, receive, send)
             return response is not None
 

@@ -18,7 +18,7 @@ from ...errors import ConfigurationError
 from .._common.messages import Request, Response, problem_response
 from .._common.rejection import Rejection
 from .._database.loans import current_loan, lender_of, require_database, source_of
-from .._database.marks import marking_tasks, request_mark
+from .._database.tags import request_tag, tagging_tasks
 from .._guard import Guard
 from .._route.operations import Operations
 from .._route.route import Route
@@ -95,14 +95,14 @@ class _View:
             return await asgi.to_native(response)(scope, receive, send)
 
         receive = _with_body(request.body, receive)
-        # An unguarded operation has ended its mark, and a GET can be a stream that only its client ends.
-        is_read = (mark := request_mark()) and mark.applies() and request.method == "POST"
+        # An unguarded operation has ended its tag, and a GET can be a stream that only its client ends.
+        is_read = (tag := request_tag()) and tag.applies() and request.method == "POST"
         await (self._serve_read(request, receive, send) if is_read else self._pass_on(scope, receive, send))
 
     async def _serve_read(self, request: Request, receive: Receive, send: Send) -> None:
-        """Keep the mark until the response is complete, because a tool can outlive a disconnect."""
+        """Keep the tag until the response is complete, because a tool can outlive a disconnect."""
         starts_session = self._declared.operations._starts_session(request)
-        with marking_tasks() as release:
+        with tagging_tasks() as release:
 
             async def send_and_release(message: Message) -> None:
                 await send(message)

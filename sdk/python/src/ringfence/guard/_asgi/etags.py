@@ -10,16 +10,16 @@ from starlette.types import Message, Scope, Send
 
 from .._common.messages import version_headers
 from .._protection.caching import limit_caching
-from .._protection.etags import ARRIVAL_VERSION, TaggedRead, is_agents_read, read_of
+from .._protection.etags import ARRIVAL_VERSION, EtagRead, is_agents_read, read_of
 from .._protection.positions import ARRIVAL
 from .lookups import Flatten
 
 
-async def tagging(
+async def adding_etag(
     routes: Any, flatten: Flatten, scope: Scope, send: Send, takes_position: Callable[[Scope], bool]
 ) -> Send:
-    """Read the version if the request is a tagged read, and return a `send` that adds it for an agent."""
-    if not TaggedRead.is_used or scope.get("method") not in ("GET", "HEAD") or ARRIVAL_VERSION in scope:
+    """Read the version if the read has `etag`, and return a `send` that adds it for an agent."""
+    if not EtagRead.is_used or scope.get("method") not in ("GET", "HEAD") or ARRIVAL_VERSION in scope:
         return send
     routed = routed_scope(routes, flatten, dict(scope))
     view = routed.get("endpoint")

@@ -18,7 +18,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from .._common.messages import problem_response
 from .._database.coroutines import resolved
-from .._database.marks import mark_cleanup, request_mark
+from .._database.tags import request_tag, tag_cleanup
 from .._route.sharing import READ_METHODS
 from .._web.screening import SCREENING, Screening, one_per_guard, refuser_among
 from .._web.startup import Endpoint, endpoint_of
@@ -74,7 +74,7 @@ class ScreeningMiddleware:
         try:
             await self._screen(scope, receive, _noting_response(send))
         finally:
-            mark_cleanup()
+            tag_cleanup()
 
     async def _screen_websocket(self, scope: Scope) -> None:
         """`agent` takes a request, so it gets the GET that opens the connection."""
@@ -152,13 +152,13 @@ class ScreeningMiddleware:
 
 
 def _noting_response(send: Send) -> Send:
-    """End the mark with the response, because its background tasks run next."""
-    mark = request_mark()
+    """End the tag with the response, because its background tasks run next."""
+    tag = request_tag()
 
     async def send_noted(message: Message) -> None:
         await send(message)
-        if mark and message["type"] == "http.response.body" and not message.get("more_body"):
-            mark.has_responded = True
+        if tag and message["type"] == "http.response.body" and not message.get("more_body"):
+            tag.has_responded = True
 
     return send_noted
 

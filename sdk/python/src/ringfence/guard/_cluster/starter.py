@@ -18,7 +18,7 @@ class Starter:
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._stopped = threading.Event()
-        self._attempted = threading.Event()
+        self._has_tried = threading.Event()
         self._wait_until: float | None = None
 
     def begin(self) -> None:
@@ -26,20 +26,20 @@ class Starter:
         with self._lock:
             if not self._thread:
                 self._stopped.clear()
-                self._attempted.clear()
+                self._has_tried.clear()
                 self._wait_until = None
                 self._thread = threading.Thread(target=self._run, name="ringfence: start", daemon=True)
                 self._thread.start()
 
     def begin_at_startup(self) -> None:
         self.begin()
-        self._attempted.wait(_STARTUP_WAIT_S)
+        self._has_tried.wait(_STARTUP_WAIT_S)
 
     def begin_for_request(self) -> None:
-        """Wait for the first attempt. Requests share a deadline, because agents could occupy every worker."""
+        """Wait for the first try. Requests share a deadline, because agents could occupy every worker."""
         self.begin()
         deadline = self._wait_until = self._wait_until or time.monotonic() + _REQUEST_WAIT_S
-        self._attempted.wait(max(0.0, deadline - time.monotonic()))
+        self._has_tried.wait(max(0.0, deadline - time.monotonic()))
 
     def stop(self) -> None:
         with self._lock:
@@ -58,5 +58,5 @@ class Starter:
                     log.warning("failed to start the guard, so agents get 503 until it starts: %s", error)
                 reported = type(error)
             finally:
-                self._attempted.set()
+                self._has_tried.set()
             self._stopped.wait(_RETRY_DELAY_S)

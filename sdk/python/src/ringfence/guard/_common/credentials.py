@@ -32,7 +32,7 @@ ENDINGS = (
     "tokendigest",
     "tokenhash",
 )
-# The exceptions: tokens that mark a position in a list or identify a request, and give no access.
+# The exceptions: tokens that name a position in a list or identify a request, and give no access.
 PUBLIC_ENDINGS = (
     "backwardtoken",
     "clientrequesttoken",

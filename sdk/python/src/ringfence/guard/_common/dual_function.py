@@ -22,7 +22,7 @@ async def _model(*args: Any, **arguments: Any) -> None:
 class DualFunction:
     """Passes for an `async def` function, and returns whatever `call` returns.
 
-    `inspect.markcoroutinefunction` needs Python 3.12. Also, `functools.wraps` copies its mark to a plain
+    `inspect.markcoroutinefunction` needs Python 3.12. Also, `functools.wraps` copies its flag to a plain
     wrapper, which a framework would then run in the event loop, and which would end before the work begins.
     """
 

@@ -8,8 +8,8 @@ from typing import Any, Literal, Protocol
 from ..._common.log import guard_log as log
 from .._common.rejection import Json
 from .confinement import Confinement, commit_forbidden
-from .marks import unmarked
 from .statements import HANDLER_SAVEPOINT, Statement, literal, savepoint
+from .tags import untagged
 
 Mode = Literal["real", "savepoint", "forbidden"]
 """What an explicit commit is. It is forbidden if the guard does not own the transaction."""
@@ -146,7 +146,7 @@ class Commits:
         """Call this if the write fails, because the rollback has dropped the application's own list."""
         for hook in self.hooks:
             try:
-                with unmarked():
+                with untagged():
                     hook()
             except Exception:
                 log.exception("an after-commit hook of a failed write has failed too")

@@ -15,9 +15,9 @@ from .._common.messages import Response, problem_response
 from .._common.rejection import Rejection, from_verdict
 from . import psycopg_patches
 from .database import Database, ErrorListener
-from .marks import Watch
 from .migrations import outdated_schema
 from .psycopg import Psycopg
+from .tags import Watch
 
 SUPPORTED = (
     "a psycopg 3 connection, or a SQLAlchemy or SQLModel session or connection on psycopg 3 or asyncpg"

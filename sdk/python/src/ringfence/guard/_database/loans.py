@@ -2,7 +2,7 @@
 
 A tool of an MCP server has no request on which to find a session, so only the context shows that it runs for
 the write. A task that the handler starts shares that context. So one borrower has the connection at a time,
-and only until the handler ends. Any other gets an ordinary connection, whose statements are marked.
+and only until the handler ends. Any other gets an ordinary connection, whose statements are tagged.
 """
 
 import asyncio

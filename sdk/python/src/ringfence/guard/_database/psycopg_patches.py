@@ -216,7 +216,7 @@ def plain_transaction(connection: Connection) -> Method:
 
 
 class Savepoints:
-    """Stands in for the transaction methods of a connection. A savepoint marks the handler's last commit.
+    """Stands in for the transaction methods of a connection. A savepoint follows the handler's last commit.
 
     `outer` is the guard's own savepoint, if it has one. `has_earlier_work` means that the application has
     begun the transaction.

@@ -7,7 +7,7 @@ from .connection import Source, transact
 from .coroutines import entered
 from .database import IDENTITY, Database
 
-_MARK = "SELECT set_config('ringfence_python.checking', 'on', true)"
+_SET_FLAG = "SELECT set_config('ringfence_python.checking', 'on', true)"
 _PROBE = f"""
     SELECT jsonb_build_array(current_setting('ringfence_python.checking', true),
         current_setting('transaction_isolation'), current_database(), {IDENTITY}, pg_backend_pid())::text"""
@@ -35,17 +35,17 @@ class DatabaseCheck:
         db.is_pooled = self.found_pooler
         try:
             async with entered(db.atomic()):
-                await db.value(_MARK)
+                await db.value(_SET_FLAG)
                 await db.require_patchable()
-                mark, isolation, name, identity, pid = json.loads(await db.value(_PROBE))
+                flag, isolation, name, identity, pid = json.loads(await db.value(_PROBE))
                 # A pooler makes up the process ID that it reports to its client.
                 if await db.backend_pid() not in (None, pid):
                     self.found_pooler = True
         except Exception as error:
             if getattr(getattr(error, "orig", None), "sqlstate", None) != _NO_TRANSACTION:
                 raise
-            mark = None
-        if mark != "on":
+            flag = None
+        if flag != "on":
             raise ConfigurationError(
                 "the handler's engine commits every statement; use READ COMMITTED, not AUTOCOMMIT"
             )

@@ -20,10 +20,10 @@ from .commits import Commits
 from .confinement import Confinement, written_tables
 from .coroutines import run_blocking
 from .database import ErrorListener, is_idle
-from .marks import unmarked
 from .psycopg_patches import text_of
 from .sqlalchemy_hooks import has_changes, hooks_of, in_phase, require_patchable_hooks
 from .statements import HANDLER_SAVEPOINT, Statement, encoded, savepoint, send_each
+from .tags import untagged
 
 # A flush can make a listener add further changes. SQLAlchemy's commit has the same limit.
 _MAX_FLUSHES = 100
@@ -163,8 +163,8 @@ class Sender:
             self._connection.exec_driver_sql(statement.query)
             return None
 
-        # The confinement would take this for the handler's. With a mark, asyncpg would prepare it again.
-        with unmarked(), closing(self._connection.connection.cursor()) as cursor:
+        # The confinement would take this for the handler's. With a tag, asyncpg would prepare it again.
+        with untagged(), closing(self._connection.connection.cursor()) as cursor:
             cursor.execute(statement.query)
         return None
 
@@ -280,7 +280,7 @@ class Savepoints:
         with _noting_use(connection.connection.driver_connection) as uses:
             try:
                 if hooks:
-                    with unmarked():
+                    with untagged():
                         hooks.announce()
             finally:
                 dispatch: Any = connection.dispatch

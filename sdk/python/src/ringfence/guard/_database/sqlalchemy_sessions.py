@@ -1,6 +1,6 @@
 """Stops a protected handler's changes in other sessions, which a dependency would commit unchecked later.
 
-Such a change sends no statement while the handler runs, so no mark can stop it. A flush would
+Such a change sends no statement while the handler runs, so no tag can stop it. A flush would
 reveal it, but could also fail for a harmless row, such as a log entry that refers to an uncommitted one.
 """
 
@@ -16,9 +16,9 @@ from sqlalchemy.util import greenlet_spawn
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .database import Database
-from .marks import REMEDY, Watch
 from .protected_names import protected_among
 from .request_state import current_request
+from .tags import REMEDY, Watch
 from .translated_tables import quoted_name
 
 _PROTECTED_NAMES = """

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 HANDLER_SAVEPOINT = "ringfence_handler"
-"""Marks the start of the handler, and later its last commit."""
+"""Set at the start of the handler, and later at its last commit."""
 
 NULL = object()
 """The argument for a parameter that is null, and has no default."""

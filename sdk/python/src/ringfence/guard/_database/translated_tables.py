@@ -14,8 +14,8 @@ from sqlalchemy.dialects import postgresql
 from ...errors import ConfigurationError
 from .confinement import written_tables
 from .database import IDENTITY
-from .marks import current_watch
 from .protected_names import protected_among, regclass_of
+from .tags import current_watch
 
 DECLARED: WeakSet[Table] = WeakSet()
 """The tables of `protect_models`."""

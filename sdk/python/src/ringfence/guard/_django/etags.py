@@ -1,4 +1,4 @@
-"""Reads the version for a tagged Django view when its request arrives."""
+"""Reads the version for a Django view with `etag` when its request arrives."""
 
 import io
 from contextlib import nullcontext, suppress
@@ -15,7 +15,7 @@ from django.utils import translation
 from ..._common.log import guard_log as log
 from .._common.rejection import Json
 from .._database.coroutines import run_blocking
-from .._protection.etags import ARRIVAL_VERSION, TaggedRead, read_of
+from .._protection.etags import ARRIVAL_VERSION, EtagRead, read_of
 from .database import Django
 from .router import route_reads
 from .views import view_of
@@ -43,7 +43,7 @@ def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
     # Django reports an unknown URL or a broken URL configuration itself, when it routes the request.
     with suppress(Exception):
         # Reading the patterns imports the views.
-        if not (get_resolver().url_patterns and TaggedRead.is_used):
+        if not (get_resolver().url_patterns and EtagRead.is_used):
             return
         match = resolve_on_arrival(environ, scope)
         if (read := read_of(view_of(match.func, "get"))) and read.has_etag:
@@ -52,7 +52,7 @@ def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
             request[ARRIVAL_VERSION] = (read, match.kwargs, read.headers(match.kwargs))
 
 
-def arrival_headers(request: Any, read: TaggedRead, params: Json) -> dict[str, str]:
+def arrival_headers(request: Any, read: EtagRead, params: Json) -> dict[str, str]:
     if not request.resolver_match:
         return read.headers(params)  # A test has called the view directly, so no middleware has run.
 

@@ -55,7 +55,7 @@ def protect_models(
 
     A part's many-to-many table lacks the parent's key, so give it a resource of its own, as in
     `resources={"shop.Transaction_tags": "shop/transaction-tags/{transaction_id}"}`. Name it after the part's
-    key and not its own, or an agent's old copy can restore a deleted tag as a new row.
+    key and not its own, or an agent's old read can restore a deleted tag as a new row.
 
     Args:
         exclude: The applications and models to leave alone, such as `"audit"` or `"shop.Log"`. Agents'
@@ -69,7 +69,7 @@ def protect_models(
             its rows. The agent and its whole tenant can read a summary.
         generated: The fields that get a new value in each run of a handler, such as `"shop.Order.code"`,
             besides a primary key whose default is a function. An approval does not bind their values.
-        soft_delete: The timestamps and booleans that mark a row as deleted, as `"shop.Order.deleted_at"`.
+        soft_delete: The timestamps and booleans that flag a row as deleted, as `"shop.Order.deleted_at"`.
         using: The database.
     """
     connection_of(using)

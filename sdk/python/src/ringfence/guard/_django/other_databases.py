@@ -16,9 +16,9 @@ from django.db.models import Model
 
 from .._common.rejection import Rejection
 from .._database.confinement import replaces_rows, written_tables
-from .._database.marks import Watch, current_watch
 from .._database.protected_names import protected_among
 from .._database.psycopg_patches import text_of
+from .._database.tags import Watch, current_watch
 from .._protection.tables import HAS_SCHEMA, describe_tables
 from .models import is_excluded
 
@@ -82,7 +82,7 @@ def _bare_name(table: str) -> str:
 
 
 def _is_declared_in(connection: BaseDatabaseWrapper, table: str) -> bool:
-    """Whether that database has excluded the table, or has triggers that check the statement's mark."""
+    """Whether that database has excluded the table, or has triggers that check the statement's tag."""
     if connection.vendor != "postgresql":
         return False
 

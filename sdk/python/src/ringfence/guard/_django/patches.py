@@ -124,7 +124,7 @@ class Savepoints:
         return result
 
     @contextmanager
-    def marking_for_rollback(self, plain: AbstractContextManager[None]) -> Iterator[None]:
+    def flagging_for_rollback(self, plain: AbstractContextManager[None]) -> Iterator[None]:
         """The guard's rejection must not doom the transaction, or the view could not release its locks."""
         try:
             yield
@@ -286,7 +286,7 @@ def _committer_of_block(using: str | None) -> _Autocommit | Savepoints | None:
 def _wrap_atomic() -> None:
     """Keep the ORM from dooming the guard's transaction. Outside an agent's handler, this changes nothing."""
     plain_enter, plain_exit = transaction.Atomic.__enter__, transaction.Atomic.__exit__
-    plain_mark = transaction.mark_for_rollback_on_error
+    plain_flag = transaction.mark_for_rollback_on_error
 
     def enter_block(block: transaction.Atomic) -> None:
         if not (autocommit := _autocommit_at(0, block.using)):
@@ -322,16 +322,16 @@ def _wrap_atomic() -> None:
         if savepoints and is_real:
             savepoints.commit_prepared()
 
-    def mark_for_rollback(using: str | None = None) -> AbstractContextManager[None]:
+    def flag_for_rollback(using: str | None = None) -> AbstractContextManager[None]:
         if _autocommit_at(0, using):
             return nullcontext()
         savepoints = _savepoints_at(0, using)
-        return savepoints.marking_for_rollback(plain_mark(using)) if savepoints else plain_mark(using)
+        return savepoints.flagging_for_rollback(plain_flag(using)) if savepoints else plain_flag(using)
 
     for target, name, wrapper in (
         (transaction.Atomic, "__enter__", enter_block),
         (transaction.Atomic, "__exit__", exit_block),
-        (transaction, "mark_for_rollback_on_error", mark_for_rollback),
+        (transaction, "mark_for_rollback_on_error", flag_for_rollback),
     ):
         setattr(target, name, wrapper)
 

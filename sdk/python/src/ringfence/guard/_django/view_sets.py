@@ -14,7 +14,7 @@ from django.urls import URLPattern, URLResolver
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.rejection import Json
-from .._protection.etags import TaggedRead, read_of
+from .._protection.etags import EtagRead, read_of
 from .._protection.naming import Naming
 from .._route.route import WRITE_METHODS, RouteOptions, require_parameters
 from .._web.startup import endpoint_of
@@ -168,12 +168,12 @@ class _Url:
             )
 
         # Other packages identify a view by `cls`, as the view extensions of drf-spectacular do.
-        marks = {_ORIGINAL: self.callback, SUBCLASS: callback.cls, "cls": base}
+        attributes = {_ORIGINAL: self.callback, SUBCLASS: callback.cls, "cls": base}
         if self._naming:
             routes = [endpoint.route for view in views.values() if (endpoint := endpoint_of(view))]
             is_editable = any(route.positions and not route.creates for route in routes)
-            marks[ROWS] = Rows(self._naming.collection, is_editable)
-        vars(callback).update(vars(self.callback) | vars(callback) | marks)
+            attributes[ROWS] = Rows(self._naming.collection, is_editable)
+        vars(callback).update(vars(self.callback) | vars(callback) | attributes)
         return callback
 
 
@@ -216,7 +216,7 @@ class ViewSets:
             if url.view_set in self._direct and url.can_be_direct():
                 views["get"] = _dispatching(url.handler("get"), {})
                 query = functools.partial(read_value, self._using)
-                read = TaggedRead(url.row_resource(), query, self._using, is_direct=True, is_declared=False)
+                read = EtagRead(url.row_resource(), query, self._using, is_direct=True, is_declared=False)
                 read.attach(views["get"])
             url.pattern.callback = url.callback_with(views)
             vars(url.pattern.callback)[CLOSED] = url.closed

@@ -12,7 +12,7 @@ from starlette.types import Scope
 
 from .._asgi import app as asgi
 from .._asgi import screening as asgi_screening
-from .._database.marks import mark_cleanup
+from .._database.tags import tag_cleanup
 from .._route.headers import stop_watching
 from .._route.sharing import account_from
 from .._web.screening import Screening
@@ -65,7 +65,7 @@ def screen_after_dependencies(scope: Scope, screening: Screening) -> None:
 
         # The dependencies end after the response and its background tasks, and may then commit.
         if stack := request.scope.get("fastapi_inner_astack"):
-            stack.callback(mark_cleanup)
+            stack.callback(tag_cleanup)
         await asgi_screening.ask(screening, request, account_of)
         if screening.rejection:
             # A mounted application may not handle a `Rejection`, so the middleware replaces this response.

@@ -23,7 +23,7 @@ from .._route.headers import may_vary
 from .caller import describes_caller
 from .pydantic import explicit_nulls, is_secret, models_in, names_of, secret_names, to_command
 
-# These identify the caller or the attempt, or frame the message. A retry may change them.
+# These identify the caller or the send, or frame the message. A retry may change them.
 _TRANSPORT_HEADERS = re.compile(
     r"(want-)?ringfence-.*|idempotency-key|if-match|if-none-match|(proxy-)?authorization|x-request-id"
     r"|trace(parent|state)|content-length|connection|accept-encoding"

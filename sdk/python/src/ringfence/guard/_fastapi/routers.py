@@ -12,7 +12,7 @@ from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.rejection import Json
 from .._guard import Guard
-from .._protection.etags import TaggedRead, read_of
+from .._protection.etags import EtagRead, read_of
 from .._protection.positions import SLUG_REMEDY
 from .._route.route import WRITE_METHODS, Route, RouteOptions, require_parameters
 from .._web.startup import Endpoint, endpoint_of
@@ -20,7 +20,7 @@ from .database import database_dependant
 from .inputs import is_stream
 from .operation import Handler, Operation
 from .paths import Paths, parameters_of, plain, rename, require_row, select, shape_of, typed_shape_of
-from .routing import Marker, View, mark, operations_of, original_of
+from .routing import Marker, View, add_marker, operations_of, original_of
 
 if TYPE_CHECKING:
     from .._sqlalchemy.models import ProtectedModels
@@ -88,7 +88,7 @@ class Routers:
         markers = [(routes, self._marker(routes)) for routes in self._routes.values()]
         for routes, marker in markers:
             _guarded_views.update(view for view in marker.views.values() if view.operations)
-            mark(routes, marker)
+            add_marker(routes, marker)
 
     def _marker(self, routes: list[Any]) -> Marker:
         views = {route.path: self._view(routes, route.path) for route in routes}
@@ -156,13 +156,13 @@ class Routers:
         declared = Endpoint(self._guard, route, handler, asks_screening=True)
         return Operation(declared, database_dependant(self._database, path))
 
-    def _direct_read(self, handler: Handler, resource: str | None) -> TaggedRead:
+    def _direct_read(self, handler: Handler, resource: str | None) -> EtagRead:
         if is_stream(handler):
             raise ConfigurationError(
                 f"{_name_of(handler)} streams its response; remove its path from `direct`"
             )
         guard = self._guard
-        return TaggedRead(
+        return EtagRead(
             resource,
             guard._read,
             guard,

@@ -71,8 +71,8 @@ def marker_of(route: Any) -> Marker | None:
     return None
 
 
-def mark(routes: Sequence[Any], marker: Marker) -> None:
-    """Mark the inclusions of one route, and its original, from which FastAPI may build them again."""
+def add_marker(routes: Sequence[Any], marker: Marker) -> None:
+    """Add it to the inclusions of one route, and to its original, from which FastAPI may rebuild them."""
     original = original_of(routes[0])
     if (earlier := marker_of(original)) and not earlier.repeat and not marker.repeat:
         marker.views = earlier.views | marker.views  # Another application may include the same router.
@@ -82,7 +82,7 @@ def mark(routes: Sequence[Any], marker: Marker) -> None:
         route.dependencies[:] = [*others, fastapi.Depends(marker)]
 
 
-class _MarkedRoute:
+class _RouteWithView:
     def __init__(self, route: Any, marker: Marker, routes: Iterable[Any]) -> None:
         self._route, self._marker, self._routes = route, marker, routes
 
@@ -100,7 +100,7 @@ class _MarkedRoute:
 
 def flatten(routes: Iterable[Any]) -> Iterator[Any]:
     for route in _contexts(routes):
-        yield _MarkedRoute(route, marker, routes) if (marker := marker_of(route)) else route
+        yield _RouteWithView(route, marker, routes) if (marker := marker_of(route)) else route
 
 
 def original_of(route: Any) -> Any:

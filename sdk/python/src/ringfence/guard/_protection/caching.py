@@ -1,4 +1,4 @@
-"""Keeps a cache from giving an agent a person's copy of a read, or an old one of its own."""
+"""Keeps a cache from giving an agent the response to a person's read, or an old one of its own."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ _LIFETIMES = ("expires", "x-accel-expires", "surrogate-control", "cdn-cache-cont
 def limit_caching(headers: Any) -> None:
     """Change the response headers of a read for which an agent gets a position or an ETag.
 
-    A person's copy has neither, so an agent would take it for as new as its other reads.
+    A person's response has neither, so an agent would take it for as new as its other reads.
     """
     lines = headers.getlist("vary") if hasattr(headers, "getlist") else [headers.get("vary", "")]
     names = [name for line in lines for name in map(str.strip, line.split(",")) if name]

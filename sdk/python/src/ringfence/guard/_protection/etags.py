@@ -15,7 +15,7 @@ from ...errors import ConfigurationError
 from ...names import resource_id
 from .._common.dual_function import copy_of
 from .._common.messages import version_headers
-from .._database.marks import request_mark
+from .._database.tags import request_tag
 from .._route.sharing import wants_position
 from .positions import DirectRead, Query, version_of
 
@@ -30,7 +30,7 @@ _READ = "x_ringfence_read"
 
 
 @dataclass(frozen=True)
-class TaggedRead:
+class EtagRead:
     resource: str | None
     """A template, or `None` if each response names its resource."""
     query: Query
@@ -67,7 +67,7 @@ class TaggedRead:
 
     def attach(self, view: object) -> None:
         vars(view)[_READ] = self
-        TaggedRead.is_used |= self.has_etag
+        EtagRead.is_used |= self.has_etag
         if self.is_direct:
             self._direct_families.add(self._family)
 
@@ -97,11 +97,11 @@ class TaggedRead:
 
 def is_agents_read(header_names: Iterable[str]) -> bool:
     """Call this once `agent` has run. A person gets no ETag, because the guard ignores their `If-Match`."""
-    mark = request_mark()
-    return wants_position(header_names) or bool(mark and mark.is_agents)
+    tag = request_tag()
+    return wants_position(header_names) or bool(tag and tag.is_agents)
 
 
-def read_of(view: object) -> TaggedRead | None:
+def read_of(view: object) -> EtagRead | None:
     return getattr(view, _READ, None)
 
 
@@ -115,10 +115,10 @@ def etag(guard: "Guard", resource: str | None, *, direct: bool | None = None) ->
     """
     guard._services.uses_positions |= bool(direct)
 
-    read = TaggedRead(resource, guard._read, guard, direct)
+    read = EtagRead(resource, guard._read, guard, direct)
 
     def decorate(handler: Handler) -> Handler:
-        # Views of other resources may inherit the same method, so only a copy is marked.
+        # Views of other resources may inherit the same method, so only a copy is changed.
         view = copy_of(handler)
         read.attach(functools.update_wrapper(view, handler))
         return cast(Handler, view)

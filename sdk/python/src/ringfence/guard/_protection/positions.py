@@ -15,7 +15,7 @@ from ...errors import ConfigurationError
 from ...names import is_resource_id
 from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, version_headers
 from .._common.rejection import Json, Rejection
-from .._database.marks import request_mark
+from .._database.tags import request_tag
 from .._route.route import Route
 from .._route.sharing import READ_METHODS, has_guard_header
 from .._write.lookup import LOOKUP_HEADER, OUTCOME_HEADER
@@ -69,8 +69,8 @@ class VersionedRead:
         They name no resource, because an agent's job would then keep the version for `If-Match`, which a
         change of an independent column outdates.
         """
-        tags = {} if self.version is None else version_headers(self.version)
-        return {POSITION_HEADER: self.header} | {name: tags[name] for name in tags if name not in sent}
+        own = {} if self.version is None else version_headers(self.version)
+        return {POSITION_HEADER: self.header} | {name: own[name] for name in own if name not in sent}
 
 
 @dataclass(frozen=True)
@@ -167,8 +167,8 @@ class Arrival:
             return {}
 
         if method == "GET" and direct and (shown := direct.shown(status, sent)):
-            mark = request_mark()
-            if status == 200 and not has_read_all(self.families, shown, [*mark.statements] if mark else ()):
+            tag = request_tag()
+            if status == 200 and not has_read_all(self.families, shown, [*tag.statements] if tag else ()):
                 return {POSITION_HEADER: self.position}
             versioned = (
                 direct.finish(shown, self.started) if status == 200 and self.started else self.versioned

@@ -51,7 +51,7 @@ def _has_credential(value: Any) -> bool:
 
 
 def with_id(identifier: object, response: Response) -> bytes:
-    """Return the body of a replay. A client would ignore a response with the first attempt's ID."""
+    """Return the body of a replay. A client would ignore a response with the first request's ID."""
     try:
         text = json.dumps(result_message(response) | {"id": identifier}, separators=(",", ":"))
     except ValueError:

@@ -77,12 +77,12 @@ def map_text(value: Any, convert: Callable[[str], Any]) -> Any:
     return convert(value) if isinstance(value, str) else value
 
 
-def _mark_secrets(value: Any, names: Collection[str]) -> Any:
+def _wrap_secrets(value: Any, names: Collection[str]) -> Any:
     if not names:
         return value
     if isinstance(value, dict):
-        return {k: map_text(v, Secret) if k in names else _mark_secrets(v, names) for k, v in value.items()}
-    return [_mark_secrets(item, names) for item in value] if isinstance(value, list) else value
+        return {k: map_text(v, Secret) if k in names else _wrap_secrets(v, names) for k, v in value.items()}
+    return [_wrap_secrets(item, names) for item in value] if isinstance(value, list) else value
 
 
 def _spelling(name: str) -> str:
@@ -194,7 +194,7 @@ class Command:
         else:
             body = request.json()
         return (
-            _mark_secrets(body, request.declared.secrets) if request.validated is None else request.validated
+            _wrap_secrets(body, request.declared.secrets) if request.validated is None else request.validated
         )
 
     def _validate(self, command: Any) -> Any:
@@ -244,7 +244,7 @@ class Command:
             "members": self._members,
         }
         sections = {
-            k: _mark_secrets(self._without_ignored(v), declared.secrets) if v else {}
+            k: _wrap_secrets(self._without_ignored(v), declared.secrets) if v else {}
             for k, v in sections.items()
         }
         sections["headers"] |= self.command_headers()

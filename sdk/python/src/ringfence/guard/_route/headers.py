@@ -33,7 +33,7 @@ _NOTE = "_ringfence_note"
 
 
 def may_vary(name: str) -> bool:
-    """Whether a header describes the caller, the attempt or the message, so that a retry may change it."""
+    """Whether a header describes the caller, the send or the message, so that a retry may change it."""
     name = name.removeprefix("x-")
     *purposes, kind = name.split("-")
     is_credential = kind in KINDS and all(word in PURPOSES for word in purposes)

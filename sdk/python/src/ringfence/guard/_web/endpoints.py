@@ -11,7 +11,7 @@ from ...names import is_resource_id, resource_id
 from .._common.messages import FailedResponse, NamedWrite, Request, Response
 from .._common.rejection import Json, Rejection
 from .._database.coroutines import resolved
-from .._database.marks import marking_tasks, request_mark
+from .._database.tags import request_tag, tagging_tasks
 from .._guard import Guard
 from .._protection.positions import require_arrival
 from .._route.operations import READ, UNGUARDED, OperationRoute, Operations, route_of
@@ -89,8 +89,8 @@ class OperationEndpoint(Endpoint):
         if operation == UNGUARDED:
             if rejection := refuse_preview(request.headers):
                 raise rejection
-            if mark := request_mark():
-                mark.has_ended = True
+            if tag := request_tag():
+                tag.has_ended = True
             return None
 
         route = route_of(self._prefix, operation)
@@ -123,7 +123,7 @@ class OperationEndpoint(Endpoint):
     ) -> Response:
         """Run the handler of a write. `call` returns its `Response`, and may be `async`."""
         # A tool can outlive its request, as when the agent ends its session. It must not write unchecked.
-        with marking_tasks() as release:
+        with tagging_tasks() as release:
             async with loan or nullcontext():
                 response: Response = await resolved(call())
             has_failed = response.status < 400 and self._has_failed(response)

@@ -1,4 +1,4 @@
-"""Refuses an agent's write to an undeclared route, and marks the statements of its other requests."""
+"""Refuses an agent's write to an undeclared route, and tags the statements of its other requests."""
 
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -7,8 +7,8 @@ from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.messages import Request, Response, problem_response
 from .._common.rejection import Rejection
-from .._database.driver_marks import patch_drivers
-from .._database.marks import RequestMark, request_mark
+from .._database.driver_tags import patch_drivers
+from .._database.tags import RequestTag, request_tag
 from .._guard import Guard
 from .._route.sharing import READ_METHODS, has_guard_header, wants_position
 from .startup import Endpoint
@@ -23,20 +23,20 @@ def one_per_guard(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
     return list({each.guard: each for each in endpoints}.values())
 
 
-def mark_on_arrival(
+def tag_on_arrival(
     endpoints: Callable[[], Sequence[Endpoint]], method: str, path: str, header_names: Collection[str]
-) -> RequestMark:
-    """Return the mark of a new request. Until `agent` can be called, only the headers show an agent."""
-    mark = RequestMark()
+) -> RequestTag:
+    """Return the tag of a new request. Until `agent` can be called, only the headers show an agent."""
+    tag = RequestTag()
     if _has_agents_header(method, header_names) and endpoints() and not _is_listed(endpoints(), method, path):
-        _turn_on(mark)
-    return mark
+        _turn_on(tag)
+    return tag
 
 
-def _turn_on(mark: RequestMark | None) -> None:
-    if mark:
+def _turn_on(tag: RequestTag | None) -> None:
+    if tag:
         patch_drivers()
-        mark.is_agents = True
+        tag.is_agents = True
 
 
 def _has_agents_header(method: str, names: Collection[str]) -> bool:
@@ -52,7 +52,7 @@ def refuser_among(endpoints: Iterable[Endpoint], method: str, path: str) -> Endp
 
     Otherwise a job that has lost the 403 could never learn that its write had no effect. The lookup is an
     ordinary one, because a newer replica may already guard the route. That replica's record is then found,
-    and it rejects a copy of the write that arrives after the lookup.
+    and it rejects a send of the write that arrives after the lookup.
     """
     if method in READ_METHODS or not _METHOD.fullmatch(method):
         return None
@@ -74,7 +74,7 @@ def is_authentication_failure(status: int) -> bool:
 
 
 class Screening:
-    """The decision about one request. A read is never refused, but an agent's is marked.
+    """The decision about one request. A read is never refused, but an agent's is tagged.
 
     `screeners` has one endpoint of each guard, through which the adapter calls `agent`. `declared` is the
     route's endpoint if it is guarded. Otherwise, `reason` can explain why it is not.
@@ -98,7 +98,7 @@ class Screening:
         self.view: object = None
         """The function or class of the request's route, if the adapter needs it later."""
         self.is_read = method in READ_METHODS
-        self._mark = request_mark()
+        self._tag = request_tag()
         self._route = f"{method} {path}"
         self._reason = reason or "the service's owner must guard the route or list it in `unguarded`"
 
@@ -106,7 +106,7 @@ class Screening:
             if _is_listed(screeners, method, path):
                 log.debug("%r is listed in `unguarded`", self._route)
             elif wants_position(headers):
-                _turn_on(self._mark)
+                _turn_on(self._tag)
             else:
                 self.to_ask = [each for each in screeners if each.guard._agent]
         elif declared:
@@ -125,7 +125,7 @@ class Screening:
     def note(self, account: str | None) -> None:
         if account is not None:
             self.account = account
-            _turn_on(self._mark)
+            _turn_on(self._tag)
             if not (self.declared or self.is_read):
                 self._refuse()
 
@@ -169,13 +169,13 @@ def refuse_preview(headers: Mapping[str, str]) -> Rejection | None:
     return Rejection("invalid_precondition", detail)
 
 
-def explain_failed_read(mark: RequestMark | None, method: str, path: str) -> Response | None:
+def explain_failed_read(tag: RequestTag | None, method: str, path: str) -> Response | None:
     """Return the response to send instead of a 500, which an agent would keep retrying.
 
     The application still gets the database's error, and logs it. A write keeps its 500, because an agent
     takes the rejection of a write as proof that nothing has happened.
     """
-    if not (mark and mark.has_rejected_change and method in READ_METHODS):
+    if not (tag and tag.has_rejected_change and method in READ_METHODS):
         return None
 
     detail = (
@@ -186,8 +186,8 @@ def explain_failed_read(mark: RequestMark | None, method: str, path: str) -> Res
 
 
 def require_screened(guard: Guard, request: Request, screening: Screening | None) -> None:
-    """Mark a guarded write's request, and fail it if its caller would have passed an undeclared route."""
-    _turn_on(request_mark())
+    """Tag a guarded write's request, and fail it if its caller would have passed an undeclared route."""
+    _turn_on(request_tag())
     if request.method in READ_METHODS:
         return
     if not screening or guard not in screening.guards:

@@ -264,8 +264,8 @@ class Attempt:
         if not (position_check(self.route) and self.positions):
             return self.further.members()
         # Without this item, the receipt of any change would supersede the approval.
-        mark = ",disregards=independent" if self.disregards_independent else ""
-        return self.further.members() | {"read_positions": self.positions + mark}
+        suffix = ",disregards=independent" if self.disregards_independent else ""
+        return self.further.members() | {"read_positions": self.positions + suffix}
 
     def arguments(self, uses_positions: bool) -> Json:
         """Return the arguments of `begin_write` that describe the request. `None` stands for a default."""

@@ -30,7 +30,7 @@ from .._database.confinement import transaction_ended
 from .._database.connection import Source, transact
 from .._database.coroutines import entered, resolved, run_blocking
 from .._database.database import Database, is_idle
-from .._database.driver_marks import patch_drivers
+from .._database.driver_tags import patch_drivers
 from .._database.drivers import (
     SUPPORTED,
     is_disconnection,
@@ -38,9 +38,9 @@ from .._database.drivers import (
     transient_rejection,
     watching_sessions,
 )
-from .._database.marks import Watch, request_mark, unwatched, watching
 from .._database.setup import DatabaseCheck
 from .._database.statements import NULL, Statement, call
+from .._database.tags import Watch, request_tag, unwatched, watching
 from .._route.route import position_check
 from . import protected_tables as protection
 from .attempt import Attempt
@@ -224,7 +224,7 @@ class Execution:
             yield
         except Exception as error:
             self._db.has_write = False
-            self._set_mark(has_ended=False)
+            self._set_tag(has_ended=False)
             if self._last and self._last.has_failed:
                 self._finished = False
             if not (rejection := raised_rejection(error)):
@@ -235,10 +235,10 @@ class Execution:
                 self._add_claim_members(rejection)
             raise rejection from error
 
-    def _set_mark(self, has_ended: bool) -> None:
-        """The request's mark ends with its commit, so that hooks and background tasks can write."""
-        if (mark := request_mark()) and self._finished and not (self._outer or self._attempt.preview):
-            mark.has_ended = has_ended
+    def _set_tag(self, has_ended: bool) -> None:
+        """The request's tag ends with its commit, so that hooks and background tasks can write."""
+        if (tag := request_tag()) and self._finished and not (self._outer or self._attempt.preview):
+            tag.has_ended = has_ended
 
     async def _on_own_connection(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
         return await self._db.blocking(lambda: self._services.transact(work))
@@ -408,7 +408,7 @@ class Execution:
             await self._rollback_hook.note_transaction(self._db)
 
         self._finished = self._db.has_write = True
-        self._set_mark(has_ended=True)
+        self._set_tag(has_ended=True)
         return response
 
     async def _last_statement(self, response: Response, **receipt: Any) -> Statement:

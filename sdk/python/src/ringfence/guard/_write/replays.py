@@ -11,9 +11,9 @@ from .._common.rejection import Json, Rejection
 from .._common.spellings import fold
 
 ROUTE_HEADER = "ringfence-route"
-# Marks a record whose fingerprint cannot be that of an unpaired form (see `upgrade`).
+# Flags a record whose fingerprint cannot be that of an unpaired form (see `upgrade`).
 PAIRED_HEADER = "ringfence-paired"
-# Marks a record whose command has every header that its dependencies read. Its value is `true`, or the
+# Flags a record whose command has every header that its dependencies read. Its value is `true`, or the
 # summary of the undeclared headers that its handler has read.
 READS_HEADER = "ringfence-reads"
 # The other guards store the last one.
@@ -70,8 +70,8 @@ def is_confidential(response: Response, ignores_no_store: bool = False) -> bool:
     if response.status >= 400 or not response.body:
         return False
     directives = response.headers.get("cache-control", "").lower().split(",")
-    is_marked = "no-store" in map(str.strip, directives) and not ignores_no_store
-    return is_marked or has_credential(response.body)
+    is_no_store = "no-store" in map(str.strip, directives) and not ignores_no_store
+    return is_no_store or has_credential(response.body)
 
 
 def stored_headers(

@@ -156,7 +156,7 @@ class Commits(Agent, TransactionTestCase):
                     b"".join(self.client.get(url, headers=headers))
                 assert Note.objects.get().text == ("old" if headers else "old!"), (url, headers)
 
-    async def test_an_agents_get_is_marked_under_asgi(self):
+    async def test_an_agents_get_is_tagged_under_asgi(self):
         for headers in (BOT, READER):
             with self.assertRaisesMessage(DatabaseError, "outside a guarded write"):
                 await self.async_client.get("/get", headers=headers)

@@ -17,7 +17,7 @@ from rest_framework.authentication import BaseAuthentication
 from rest_framework.decorators import api_view, authentication_classes
 from ringfence import ConfigurationError
 from ringfence.guard import Guard
-from ringfence.guard._database.marks import unmarked
+from ringfence.guard._database.tags import untagged
 from ringfence.guard.django import connect, etag, guarded
 from ringfence.testing import local_grants
 
@@ -42,7 +42,7 @@ class LoadNote(MiddlewareMixin):
     def process_view(self, request, view, args, params):
         request.note = Note.objects.get(**params)
         if "race" in request.GET:
-            with unmarked():  # This stands for a person's request.
+            with untagged():  # This stands for a person's request.
                 Note.objects.update(text="person")
 
 
@@ -149,7 +149,7 @@ class Cases:
         Note.objects.update(text="person")
         assert self.put("?text=agent", headers) == (412, "person")
 
-    def test_a_task_that_saves_its_old_copy_does_not_revive_an_etag(self):
+    def test_a_task_that_saves_its_old_object_does_not_revive_an_etag(self):
         read = self.client.get(self.url, headers=READER)
         assert self.put("?text=agent", self.headers(read)) == (200, "agent")
         self.note.save(update_fields=["text"])

@@ -20,7 +20,7 @@ from rest_framework.response import Response
 from ringfence import ConfigurationError
 from ringfence._common.log import guard_log
 from ringfence.guard import DISCOVERY_PATH, Guard
-from ringfence.guard._database.marks import unmarked
+from ringfence.guard._database.tags import untagged
 from ringfence.guard._django.models import resources_in
 from ringfence.guard._django.views import view_of
 from ringfence.guard._protection.naming import Naming
@@ -39,7 +39,7 @@ in_middleware = []
 def interleave(get_response):
     def middleware(request):
         while in_middleware:
-            with unmarked():  # This stands for a person's request.
+            with untagged():  # This stands for a person's request.
                 in_middleware.pop()()
         return get_response(request)
 

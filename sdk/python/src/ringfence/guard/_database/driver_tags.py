@@ -1,6 +1,6 @@
-"""Makes the drivers put the comment of `marks` before the statements of an agent's request.
+"""Makes the drivers put the comment of `tags` before the statements of an agent's request.
 
-Each driver finds a prepared statement by its text, so a marked one is never reused for a person.
+Each driver finds a prepared statement by its text, so a tagged one is never reused for a person.
 """
 
 import functools
@@ -13,7 +13,7 @@ from psycopg import sql
 
 from ..._common.log import guard_log as log
 from .._common.overrides import require_names
-from .marks import COMMENT, is_marked, note_error, note_statement
+from .tags import COMMENT, is_tagged, note_error, note_statement
 
 Method = Callable[..., Any]
 
@@ -40,12 +40,12 @@ def _with_comment(query: Any, context: Any = None) -> object:
     return query
 
 
-def _marking(method: Method) -> Method:
+def _tagging(method: Method) -> Method:
     """Wrap a method whose first parameter is the statement. Its result can be a coroutine or a generator."""
 
     @functools.wraps(method)
     def call(owner: object, /, *args: object, **options: object) -> object:
-        if is_marked():
+        if is_tagged():
             if args:
                 args = (_with_comment(args[0], owner), *args[1:])
             for name in options.keys() & {"query", "statement", "command"}:
@@ -63,13 +63,13 @@ def _wrap(library: str, kind: type, names: tuple[str, ...], wrap: Callable[[Meth
 
 @functools.cache
 def _patch_psycopg() -> None:
-    log.debug("wrapping psycopg's cursors to mark the statements of agents")
+    log.debug("wrapping psycopg's cursors to tag the statements of agents")
     for kind in (psycopg.Cursor, psycopg.AsyncCursor):
-        _wrap("psycopg", kind, ("execute", "executemany", "copy", "stream"), _marking)
+        _wrap("psycopg", kind, ("execute", "executemany", "copy", "stream"), _tagging)
     for named in (psycopg.ServerCursor, psycopg.AsyncServerCursor):
-        _wrap("psycopg", named, ("execute",), _marking)
+        _wrap("psycopg", named, ("execute",), _tagging)
     # A cursor on the server runs its query only at FETCH, MOVE or COMMIT.
-    _wrap("psycopg", psycopg.BaseConnection, ("_exec_command",), _marking)
+    _wrap("psycopg", psycopg.BaseConnection, ("_exec_command",), _tagging)
 
     # Every cursor, copy and pipeline receives its results through `wait`.
     _wrap("psycopg", psycopg.Connection, ("wait",), _noting_errors)
@@ -78,25 +78,25 @@ def _patch_psycopg() -> None:
 
 @functools.cache
 def _patch_asyncpg() -> None:
-    log.debug("wrapping asyncpg's connections to mark the statements of agents")
+    log.debug("wrapping asyncpg's connections to tag the statements of agents")
     asyncpg: Any = sys.modules["asyncpg"]
     connection, prepared = asyncpg.Connection, asyncpg.prepared_stmt.PreparedStatement
     require_names("asyncpg", connection, "_protocol")
     require_names("asyncpg", prepared, "_connection", "_state", "_last_status")
 
-    def wrap(kind: type, names: tuple[str, ...], mark: Callable[[Method], Method]) -> None:
-        _wrap("asyncpg", kind, names, lambda method: _noting_async_errors(mark(method)))
+    def wrap(kind: type, names: tuple[str, ...], tag: Callable[[Method], Method]) -> None:
+        _wrap("asyncpg", kind, names, lambda method: _noting_async_errors(tag(method)))
 
     runs: tuple[str, ...] = ("executemany", "fetch", "fetchrow", "fetchval")
     runs += ("fetchmany",) if hasattr(connection, "fetchmany") else ()
-    wrap(connection, ("execute", *runs), _marking)
+    wrap(connection, ("execute", *runs), _tagging)
     wrap(prepared, runs, _preparing_again)
 
     copies = ("copy_from_query", "copy_from_table", "copy_records_to_table", "copy_to_table")
-    wrap(connection, copies, _marking_in_protocol)
-    wrap(asyncpg.cursor.Cursor, ("forward",), _marking_in_protocol)
+    wrap(connection, copies, _tagging_in_protocol)
+    wrap(asyncpg.cursor.Cursor, ("forward",), _tagging_in_protocol)
 
-    _wrap("asyncpg", connection, ("cursor",), _marking)
+    _wrap("asyncpg", connection, ("cursor",), _tagging)
     _wrap("asyncpg", prepared, ("cursor",), _opening_on_connection)
     _wrap("asyncpg", asyncpg.cursor.BaseCursor, ("_bind_exec", "_exec"), _noting_async_errors)
 
@@ -106,17 +106,17 @@ def _connection_of(owner: Any) -> Any:
     return getattr(owner, "_connection", owner)
 
 
-def _lacks_mark(statement: Any) -> bool:
-    # SQLAlchemy prepares every statement, after its listener has marked it.
-    return is_marked() and COMMENT not in statement.get_query()
+def _lacks_tag(statement: Any) -> bool:
+    # SQLAlchemy prepares every statement, after its listener has tagged it.
+    return is_tagged() and COMMENT not in statement.get_query()
 
 
 def _preparing_again(method: Method) -> Method:
-    """Run a marked copy of a prepared statement, whose owner may keep the original for a person's request."""
+    """Run a tagged copy of a prepared statement, whose owner may keep the original for a person's request."""
 
     @functools.wraps(method)
     async def call(statement: Any, /, *args: object, **options: object) -> object:
-        if not _lacks_mark(statement):
+        if not _lacks_tag(statement):
             return await method(statement, *args, **options)
 
         query, record_class = _with_comment(statement.get_query()), statement._state.record_class
@@ -131,7 +131,7 @@ def _preparing_again(method: Method) -> Method:
 def _opening_on_connection(method: Method) -> Method:
     @functools.wraps(method)
     def call(statement: Any, /, *args: object, **options: object) -> object:
-        if not _lacks_mark(statement):
+        if not _lacks_tag(statement):
             return method(statement, *args, **options)
         options["record_class"] = statement._state.record_class
         return statement._connection.cursor(statement.get_query(), *args, **options)
@@ -139,7 +139,7 @@ def _opening_on_connection(method: Method) -> Method:
     return call
 
 
-class _MarkingProtocol:
+class _TaggingProtocol:
     """Stands in for the protocol of an asyncpg connection, whose compiled class cannot be patched."""
 
     def __init__(self, protocol: object) -> None:
@@ -147,20 +147,20 @@ class _MarkingProtocol:
 
     def __getattr__(self, name: str) -> object:
         if name in ("copy_in", "copy_out", "query"):
-            return functools.partial(_marking(getattr(type(self._protocol), name)), self._protocol)
+            return functools.partial(_tagging(getattr(type(self._protocol), name)), self._protocol)
         return getattr(self._protocol, name)
 
 
-def _marking_in_protocol(method: Method) -> Method:
+def _tagging_in_protocol(method: Method) -> Method:
     """Wrap a method of asyncpg that composes its statement itself."""
 
     @functools.wraps(method)
     async def call(owner: object, /, *args: object, **options: object) -> object:
         connection = _connection_of(owner)
-        if not is_marked() or (protocol := connection._protocol) is None:
+        if not is_tagged() or (protocol := connection._protocol) is None:
             return await method(owner, *args, **options)
 
-        connection._protocol = stand_in = _MarkingProtocol(protocol)
+        connection._protocol = stand_in = _TaggingProtocol(protocol)
         try:
             return await method(owner, *args, **options)
         finally:
@@ -179,8 +179,8 @@ def _patch_sqlalchemy() -> None:
     def needs_listener(dialect: Any) -> bool:
         return bool(dialect.name == "postgresql" and dialect.driver != "psycopg")
 
-    def mark(connection: Any, _cursor: object, statement: str, parameters: object, *_: object) -> object:
-        is_due = is_marked() and needs_listener(connection.dialect)
+    def tag(connection: Any, _cursor: object, statement: str, parameters: object, *_: object) -> object:
+        is_due = is_tagged() and needs_listener(connection.dialect)
         return _with_comment(statement) if is_due else statement, parameters
 
     def report(context: Any) -> None:
@@ -193,9 +193,9 @@ def _patch_sqlalchemy() -> None:
             # The dialect of asyncpg wraps the driver's error.
             note_error(connection.connection.driver_connection, error.__cause__ or error)
 
-    log.debug("listening to SQLAlchemy's engines to mark the statements of agents")
+    log.debug("listening to SQLAlchemy's engines to tag the statements of agents")
     event.listen(Engine, "before_cursor_execute", check_translated)
-    event.listen(Engine, "before_cursor_execute", mark, retval=True)
+    event.listen(Engine, "before_cursor_execute", tag, retval=True)
     event.listen(Engine, "handle_error", report)
 
 

@@ -24,7 +24,7 @@ LISTED = ["POST /listed/{id}", "GET /listed/{id}"]
 OPTIONS = {"resource": "note/{id}", "action": "edit", "protected": True}
 
 
-def marked():
+def tagged():
     return pytest.raises((psycopg.Error, DBAPIError), match="outside a guarded write")
 
 
@@ -149,7 +149,7 @@ def write_headers(own_guard, note):
 @pytest.mark.parametrize("path", ["direct", "stream", "teardown"])
 def test_only_a_person_writes_through_a_get(http, note, path):
     for headers in (BOT, READER):
-        with marked():
+        with tagged():
             http.get(f"/{path}/{note.id}", headers=headers)
     assert note.text == "old"
 
@@ -180,19 +180,19 @@ def test_only_a_person_writes_through_a_websocket(fastapi_client, note):
             socket.receive_text()
 
     for headers in (BOT, READER):
-        with marked():
+        with tagged():
             send(headers)
     send(ANN)
     assert note.text == "old!"
 
 
 def test_a_dependency_cannot_commit_a_change_before_the_handler(http, own_guard, note):
-    with marked():
+    with tagged():
         http.put(f"/charged/{note.id}", headers=write_headers(own_guard, note))
     assert note.text == "old"
 
 
-def test_a_listed_route_is_not_marked(http, note):
+def test_a_listed_route_is_not_tagged(http, note):
     for method in ("GET", "POST"):
         assert http.request(method, f"/listed/{note.id}", headers=BOT | READER).is_success
     assert note.text == "old!!"

@@ -1,7 +1,7 @@
-"""Decides which statements get the comment that marks them as an agent's.
+"""Decides which statements get the comment that tags them as an agent's.
 
-The database rejects a marked change of a protected row unless its transaction has an admitted write. A wrong
-mark therefore causes an error, and never moves a statement to another transaction.
+The database rejects a tagged change of a protected row unless its transaction has an admitted write. A wrong
+tag therefore causes an error, and never moves a statement to another transaction.
 """
 
 from collections.abc import Callable, Iterator
@@ -22,7 +22,7 @@ _MAX_STATEMENTS = 1000
 
 
 @dataclass(eq=False)
-class RequestMark:
+class RequestTag:
     """The state of one request. A task that outlives the request keeps a copy of its context."""
 
     is_agents: bool = False
@@ -31,9 +31,9 @@ class RequestMark:
     has_ended: bool = False
     """Whether the request's guarded write has committed, or the request has ended."""
     has_rejected_change: bool = False
-    """Whether the database has rejected a marked statement."""
+    """Whether the database has rejected a tagged statement."""
     statements: set[str] = field(default_factory=set)
-    """The marked statements, which show whether a direct read has read every table of its resource."""
+    """The tagged statements, which show whether a direct read has read every table of its resource."""
 
     def applies(self) -> bool:
         return self.applies_to_cleanup() and not self.has_responded
@@ -56,22 +56,22 @@ class Watch:
     checked_tables: set[str] = field(default_factory=set)
 
 
-_IS_MARKED: ContextVar[Callable[[], bool]] = ContextVar("ringfence_is_marked", default=lambda: False)
-_REQUEST: ContextVar[RequestMark | None] = ContextVar("ringfence_request_mark", default=None)
+_IS_TAGGED: ContextVar[Callable[[], bool]] = ContextVar("ringfence_is_tagged", default=lambda: False)
+_REQUEST: ContextVar[RequestTag | None] = ContextVar("ringfence_request_tag", default=None)
 _WATCH: ContextVar[Watch | None] = ContextVar("ringfence_watch", default=None)
 
 
-def is_marked() -> bool:
-    return _IS_MARKED.get()()
+def is_tagged() -> bool:
+    return _IS_TAGGED.get()()
 
 
-def request_mark() -> RequestMark | None:
+def request_tag() -> RequestTag | None:
     return _REQUEST.get()
 
 
 def note_statement(text: str | bytes) -> None:
-    if (mark := _REQUEST.get()) and len(mark.statements) < _MAX_STATEMENTS:
-        mark.statements.add(text.decode(errors="replace") if isinstance(text, bytes) else text)
+    if (tag := _REQUEST.get()) and len(tag.statements) < _MAX_STATEMENTS:
+        tag.statements.add(text.decode(errors="replace") if isinstance(text, bytes) else text)
 
 
 def current_watch() -> Watch | None:
@@ -89,21 +89,21 @@ def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
 
 
 @contextmanager
-def in_request(mark: RequestMark) -> Iterator[None]:
-    with _setting(_REQUEST, mark), _setting(_IS_MARKED, mark.applies):
+def in_request(tag: RequestTag) -> Iterator[None]:
+    with _setting(_REQUEST, tag), _setting(_IS_TAGGED, tag.applies):
         yield
 
 
-def mark_cleanup() -> None:
-    """Mark the rest of this task even after the response, because a dependency may still commit."""
-    if mark := _REQUEST.get():
-        _IS_MARKED.set(mark.applies_to_cleanup)
+def tag_cleanup() -> None:
+    """Tag the rest of this task even after the response, because a dependency may still commit."""
+    if tag := _REQUEST.get():
+        _IS_TAGGED.set(tag.applies_to_cleanup)
 
 
 @contextmanager
-def unmarked() -> Iterator[None]:
+def untagged() -> Iterator[None]:
     """For the hooks that run after a commit."""
-    with _setting(_IS_MARKED, lambda: False), unwatched():
+    with _setting(_IS_TAGGED, lambda: False), unwatched():
         yield
 
 
@@ -113,29 +113,29 @@ def unwatched() -> AbstractContextManager[None]:
 
 @contextmanager
 def watching(watch: Watch) -> Iterator[None]:
-    """Mark the statements of a handler, even if no adapter has seen its request."""
-    is_request_marked = _IS_MARKED.get()
+    """Tag the statements of a handler, even if no adapter has seen its request."""
+    is_request_tagged = _IS_TAGGED.get()
 
     def applies() -> bool:
-        return not watch.has_ended or (not watch.releases_tasks and is_request_marked())
+        return not watch.has_ended or (not watch.releases_tasks and is_request_tagged())
 
     try:
-        with _setting(_WATCH, watch), _setting(_IS_MARKED, applies):
+        with _setting(_WATCH, watch), _setting(_IS_TAGGED, applies):
             yield
     finally:
         watch.has_ended = True
 
 
 @contextmanager
-def marking_tasks() -> Iterator[Callable[[], None]]:
-    """Keep marking the tasks that the block starts, even after their request. Yields the way to stop that."""
-    is_request_marked, is_held = _IS_MARKED.get(), True
+def tagging_tasks() -> Iterator[Callable[[], None]]:
+    """Keep tagging the tasks that the block starts, even after their request. Yields the way to stop that."""
+    is_request_tagged, is_held = _IS_TAGGED.get(), True
 
     def release() -> None:
         nonlocal is_held
         is_held = False
 
-    with _setting(_IS_MARKED, lambda: is_held or is_request_marked()):
+    with _setting(_IS_TAGGED, lambda: is_held or is_request_tagged()):
         yield release
 
 
@@ -143,8 +143,8 @@ def note_error(connection: object, error: Any) -> None:
     """Fail the current write if the error of a driver shows that its handler has gone past the guard."""
     details = getattr(error, "diag", error)
     is_rejected_change = getattr(details, "constraint_name", None) == _CONSTRAINT
-    if is_rejected_change and (mark := _REQUEST.get()):
-        mark.has_rejected_change = True
+    if is_rejected_change and (tag := _REQUEST.get()):
+        tag.has_rejected_change = True
     if not (watch := current_watch()):
         return
 

@@ -1,4 +1,4 @@
-"""Marks the statements of an agent's request to a Django project, also in a consumer of Channels."""
+"""Tags the statements of an agent's request to a Django project, also in a consumer of Channels."""
 
 import functools
 import importlib.util
@@ -14,20 +14,20 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import get_resolver
 
 from ..._common.log import guard_log as log
-from .._database.marks import RequestMark, in_request
-from .._web.screening import Screening, explain_failed_read, mark_on_arrival
+from .._database.tags import RequestTag, in_request
+from .._web.screening import Screening, explain_failed_read, tag_on_arrival
 from .._web.startup import Endpoint
-from .._web.streams import marked_async_chunks, marked_chunks
+from .._web.streams import tagged_async_chunks, tagged_chunks
 from .patches import around_consumers, around_requests
 from .screening import screeners_of
 
 Method = Callable[..., Any]
 
 
-def mark_requests() -> None:
-    around_requests(_marking, _marking_async)
+def tag_requests() -> None:
+    around_requests(_tagging, _tagging_async)
     if _has_channels():
-        around_consumers(_marking_consumer)
+        around_consumers(_tagging_consumer)
 
 
 @functools.cache
@@ -44,69 +44,69 @@ def _screeners() -> list[Endpoint]:
         return []
 
 
-def _mark_of(request: HttpRequest) -> RequestMark:
+def _tag_of(request: HttpRequest) -> RequestTag:
     # `request.headers` would keep its copy, and miss the changes that middleware makes to `META`.
     names = [name[5:].replace("_", "-") for name in request.META if name.startswith("HTTP_")]
-    return mark_on_arrival(_screeners, request.method or "", request.path_info, names)
+    return tag_on_arrival(_screeners, request.method or "", request.path_info, names)
 
 
-def _explain_failure(request: HttpRequest, response: Any, mark: RequestMark) -> None:
+def _explain_failure(request: HttpRequest, response: Any, tag: RequestTag) -> None:
     """The response is changed in place, because it also closes the request."""
     if not isinstance(response, HttpResponse) or response.status_code != 500:
         return
-    if problem := explain_failed_read(mark, request.method or "", request.path_info):
+    if problem := explain_failed_read(tag, request.method or "", request.path_info):
         response.status_code, response.content = problem.status, problem.body
         del response["content-encoding"]
         for name, value in (problem.headers | {"content-length": str(len(problem.body))}).items():
             response[name] = value
 
 
-def _end_with(request: HttpRequest, response: Any, mark: RequestMark) -> None:
-    _explain_failure(request, response, mark)
-    if mark.applies() and getattr(response, "streaming", False):
-        wrap: Method = marked_async_chunks if response.is_async else marked_chunks
-        response.streaming_content = wrap(mark, response.streaming_content)
+def _end_with(request: HttpRequest, response: Any, tag: RequestTag) -> None:
+    _explain_failure(request, response, tag)
+    if tag.applies() and getattr(response, "streaming", False):
+        wrap: Method = tagged_async_chunks if response.is_async else tagged_chunks
+        response.streaming_content = wrap(tag, response.streaming_content)
     else:
-        mark.has_ended = True
+        tag.has_ended = True
 
 
-def _marking(plain: Method) -> Method:
+def _tagging(plain: Method) -> Method:
     @functools.wraps(plain)
     def get_response(handler: object, request: HttpRequest) -> object:
-        mark, response = _mark_of(request), None
+        tag, response = _tag_of(request), None
         try:
-            with in_request(mark):
+            with in_request(tag):
                 return (response := plain(handler, request))
         finally:
-            _end_with(request, response, mark)
+            _end_with(request, response, tag)
 
     return get_response
 
 
-def _marking_async(plain: Method) -> Method:
+def _tagging_async(plain: Method) -> Method:
     @functools.wraps(plain)
     async def get_response(handler: object, request: HttpRequest) -> object:
-        mark, response = _mark_of(request), None
+        tag, response = _tag_of(request), None
         try:
-            with in_request(mark):
+            with in_request(tag):
                 return (response := await plain(handler, request))
         finally:
-            _end_with(request, response, mark)
+            _end_with(request, response, tag)
 
     return get_response
 
 
-def _marking_consumer(plain: Method) -> Method:
+def _tagging_consumer(plain: Method) -> Method:
     @functools.wraps(plain)
     async def serve(consumer: object, scope: dict[str, Any], *args: object) -> object:
-        mark = RequestMark()
+        tag = RequestTag()
         try:
-            with in_request(mark):
+            with in_request(tag):
                 if scope.get("type") in ("http", "websocket"):
                     await sync_to_async(_screen_consumer)(scope)
                 return await plain(consumer, scope, *args)
         finally:
-            mark.has_ended = True
+            tag.has_ended = True
 
     return serve
 
