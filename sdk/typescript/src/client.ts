@@ -1,4 +1,4 @@
-import { AssignmentError, ConfigurationError, Gone } from "./common/errors.js";
+import { ConfigurationError, Gone } from "./common/errors.js";
 import { type PooledScopes, rejectUnknown } from "./common/options.js";
 import { now } from "./common/time.js";
 import type { JobDetails, RunInfo } from "./common/types.js";
@@ -210,15 +210,6 @@ export class Client extends Api {
         "a run credential cannot restrict its run; omit `allow` and `authority`, or use an orchestrator token",
       );
 
-    // The retry of a non-strict assignment would repeat its writes under new keys. A job's command can lack the file
-    // too, as in a container, so the run's labels decide.
-    const { RINGFENCE_JOB: job, RINGFENCE_HISTORY_FILE: file } = process.env;
-    if (job && !file && !(await this.getRun(id, { signal })).labels.strict_attempt)
-      throw new AssignmentError(
-        "invalid_transition",
-        `RINGFENCE_JOB names "${job}", which has no history; finish it with an SDK that has not been upgraded, or ` +
-          "check its writes and use `assignJob` with a new name",
-      );
     return { id, token: this.session.token! };
   }
 }

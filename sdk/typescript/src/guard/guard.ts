@@ -148,11 +148,6 @@ export class Guard {
     return databases.of(request, usual, open);
   }
 
-  /** @internal An ORM would take `undefined` for default settings, and write on a connection of its own. */
-  get pool(): never {
-    throw new TypeError("`guard.pool` was removed; take each handler's database from `guard.db`");
-  }
-
   /** The ID of the cluster whose grants are accepted. It is empty until the guard has reached the cluster. */
   get cluster(): string {
     return this.link.cluster ?? "";

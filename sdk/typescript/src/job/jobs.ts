@@ -5,7 +5,6 @@ import {
   AssignmentError,
   ForeignAssignment,
   hasCode,
-  InvalidRequest,
   LeaseLost,
   STOP_ATTEMPT,
 } from "../common/errors.js";
@@ -104,12 +103,6 @@ export async function assignJob(
   scopes: PooledScopes,
   options: AssignJobOptions,
 ): Promise<string> {
-  if ("strict" in options)
-    throw new InvalidRequest(
-      "unknown_field",
-      "`assignJob` has no option `strict`, because every job has a history; remove it, and make each write in a step",
-    );
-
   const {
     workers,
     expiresInMs,
@@ -174,7 +167,7 @@ export async function take<T>(
 function withoutHistory(jobId: string, job: string): AssignmentError {
   return new AssignmentError(
     "invalid_transition",
-    `the job "${job}" (${jobId}) is not strict, so it has no history of its writes; finish it with the ` +
+    `the job "${job}" (${jobId}) is from before 0.2.0, and has no history of its writes; finish it with the ` +
       "worker that it was made for, or cancel it, check its target, and call `assignJob` with a new name",
   );
 }

@@ -9,7 +9,6 @@ import type { Attempt } from "./attempt.js";
 import { Execution } from "./execution.js";
 import { usesInstance } from "./instance.js";
 import type { Context } from "./intent.js";
-import { checkNoStore } from "./upgrade.js";
 
 /** A field of a Python template, such as `{alert}` or `{order.id}`. */
 const PLACEHOLDER = /\{[a-z_]\w*(\.\w+|\[\w+\])*(![rsa])?\}/i;
@@ -76,7 +75,6 @@ export function once<Input, Result>(
   options: OnceOptions<Input>,
   work: OnceWork<Input, Result>,
 ): OnceFunction<Input, Result> {
-  checkNoStore(options);
   const { resource, action, slot, command, expectedVersion, businessKey, ...behaviour } = options;
   const { idempotent = false, accept = [], waitMs = 60_000, approvalWaitMs, ...callbacks } = behaviour;
   const { onApproval, noEffect, parse, ttlMs, maxHoldMs, stallMs, ...rest } = callbacks;

@@ -4,18 +4,8 @@
  * A store has only a digest of each command. So the imported operation has the slot's key but a command of its own,
  * which holds that digest, and every claim of the slot conflicts with it.
  */
-import { ConfigurationError } from "../common/errors.js";
 import { fingerprint } from "../common/fingerprint.js";
 import type { Operation, OperationRequest } from "../common/types.js";
-
-/** Even an undefined `store` fails, because it can be a variable that is not set. */
-export function checkNoStore(options: object): void {
-  if ("store" in options)
-    throw new ConfigurationError(
-      "intent stores were removed, and without its store every slot would run again; stop the program, run " +
-        "`ringfence op import DIR` with its token, and then remove `store`",
-    );
-}
 
 export function isImported({ action }: Operation): boolean {
   return action === "import_slot";

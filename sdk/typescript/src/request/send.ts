@@ -1,7 +1,7 @@
 import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js";
 import { sleep } from "../common/time.js";
 import type { Lease } from "../lease.js";
-import { freezeOf, hasFreezeBetween } from "../transport/freeze.js";
+import { hasFreezeBetween } from "../transport/freeze.js";
 import { evidenceOf, flagUnsent, problemOf, withAdvice } from "./evidence.js";
 import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
@@ -55,9 +55,7 @@ export async function send(
     const renewals = { left: MAX_RENEWALS };
     const hasNewGrant = async () =>
       lease && renewals.left > 0 && renewGrant(request, response, lease, renewals);
-    const mayNeedGrant = () =>
-      response.status === 503 || (response.status === 409 && freezeOf(init.headers.get("Ringfence-Grant")));
-    while ((mayNeedGrant() && (await hasNewGrant())) || (await reads?.receive(request, response))) {
+    while ((response.status === 503 && (await hasNewGrant())) || (await reads?.receive(request, response))) {
       await response.arrayBuffer();
       response = await fetch(url, init);
     }
@@ -94,11 +92,8 @@ async function renewGrant(
   renewals: { left: number },
 ): Promise<boolean> {
   const { error, field, retry_after_ms } = (await problemOf(response).catch(() => undefined)) ?? {};
+  if (error !== "busy" || field !== "grant") return false;
   let rejected = init.headers.get("Ringfence-Grant");
-  // To a guard of 0.1.9, the grant of a frozen lease has expired.
-  const isOutdated =
-    (error === "busy" && field === "grant") || (error === "grant_expired" && freezeOf(rejected));
-  if (!isOutdated) return false;
 
   // After a restart of its database, a guard also rejects every grant that is issued before this time has passed.
   const waitMs = retry_after_ms ?? 0;

@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import { ApprovalPending, InvalidRequest } from "../common/errors.js";
+import { ApprovalPending } from "../common/errors.js";
 import { type Scopes, writeSet } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import { extendRun } from "./runs.js";
@@ -133,11 +133,6 @@ export class Api {
     request: wire.OperationRequest,
     options?: CallOptions,
   ): Promise<wire.Operation> {
-    if ((request as { steps?: unknown[] }).steps?.length)
-      throw new InvalidRequest(
-        "unknown_field",
-        "an operation has no `steps`; use `assignJob`, with steps that undo others",
-      );
     return this.#post("/v1/operations", request, { ...options, key });
   }
 

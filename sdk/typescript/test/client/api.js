@@ -59,16 +59,6 @@ describe("API calls", { timeout: 120_000 }, () => {
     );
   });
 
-  it("reject an operation with steps", async (t) => {
-    const [run, request] = [await newRun(t), { resource: newScope(), action: "replace", command: {} }];
-    await assert.rejects(run.createOperation(`${run.id}-saga`, { ...request, steps: [request] }), {
-      name: "InvalidRequest",
-      message: /use `assignJob`/,
-    });
-    assert.deepEqual(await collect(run.operations({ resource: request.resource })), []);
-    assert.equal((await run.createOperation(run.id, { ...request, steps: [] })).state, "queued");
-  });
-
   it("plan conflicting jobs in separate waves", async () => {
     const scopes = newScope();
     const { waves } = await client.plan(["a", "b"].map((name) => ({ name, scopes })));

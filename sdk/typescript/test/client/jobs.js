@@ -10,7 +10,6 @@ import {
   guardFetch,
 } from "ringfence";
 import { FailedTakes } from "../../dist/job/cancel.js";
-import { serve } from "../support/servers.js";
 import {
   agent,
   assertFree,
@@ -18,14 +17,12 @@ import {
   cluster,
   creation,
   json,
-  keep,
   membersUrl,
   newRun,
   newScope,
   queued,
   slotOn,
   throughProxy,
-  token,
   versionOf,
 } from "./fixture.js";
 
@@ -147,39 +144,5 @@ describe("a job", { concurrency: 4, timeout: 120_000 }, () => {
     for (const text of ["", "../runs", undefined, (await newRun(t)).id])
       await assert.rejects(worker.take(text, assert.fail), ForeignAssignment);
     await worker.take(jobId, () => {});
-  });
-
-  it("lets a command join its run only if it has a history", async (t) => {
-    const [{ job, jobId }, plain] = [await assigned(), await newRun(t)];
-    const join = (run) => cluster.connect({ token: run.token }).run("command", ({ id }) => id);
-    process.env.RINGFENCE_JOB = job;
-    t.after(() => delete process.env.RINGFENCE_JOB);
-
-    await assert.rejects(join(plain), { name: "AssignmentError", message: /no history.*`assignJob`/ });
-    await worker.take(jobId, async (lease) => assert.equal(await join(lease.run), lease.run.id));
-  });
-
-  it("is not worked on without a history, and its run is ended", async () => {
-    // No node creates a non-strict assignment, so a proxy hides the history of a job.
-    const { url } = await keep(
-      serve(async ({ method, path, headers, body }, response) => {
-        const { authorization, "content-type": type = "application/json", "idempotency-key": key } = headers;
-        const init = {
-          method,
-          headers: { authorization, "content-type": type, "idempotency-key": key },
-          body,
-        };
-        const answer = await fetch(cluster.urls[0] + path, init);
-        const run = await answer.json();
-        delete run.labels?.strict_attempt;
-        response.writeHead(answer.status, { "Content-Type": "application/json" }).end(JSON.stringify(run));
-      }),
-    );
-    const { jobId } = await assigned();
-    await assert.rejects(cluster.connect({ url, token }).take(jobId, assert.fail), {
-      name: "AssignmentError",
-      message: /not strict.*`assignJob` with a new name/,
-    });
-    assert.equal(await worker.take(jobId, { waitMs: 0 }, (lease) => lease.attempt), 2);
   });
 });

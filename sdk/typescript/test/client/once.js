@@ -123,11 +123,6 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
     });
   });
 
-  it("rejects a store with the command that imports it", () => {
-    for (const store of ["intents", undefined])
-      assert.throws(() => client.once({ ...slotOn(), store }, mustNotRun), /ringfence op import DIR/);
-  });
-
   it("performs an approved write at a guarded target, in a later run", async (t) => {
     const call = await approvedWrite();
     await assert.rejects(

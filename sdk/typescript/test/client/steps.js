@@ -205,18 +205,6 @@ describe("assignJob", () => {
     await assert.rejects(client.take(second, assert.fail), { name: "AssignmentCanceled" });
   });
 
-  it("creates a job with a history, and has no option to turn that off", async () => {
-    const scope = newScope();
-    await assert.rejects(client.assignJob(scope, scope, { strict: false }), {
-      code: "unknown_field",
-      message: /make each write in a step/,
-    });
-
-    const id = await client.assignJob(scope, scope);
-    assert.equal((await client.getJob(id)).strict, true);
-    assert.equal(await client.take(id, (job) => job.attempt), 1);
-  });
-
   it("explains why `AlreadyWritten` has no response", () => {
     assert.match(new AlreadyWritten("pay").message, /without its response .* same account/);
     assert.match(new AlreadyWritten("pay", new Response()).message, /with its `response`$/);

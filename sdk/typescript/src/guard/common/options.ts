@@ -81,9 +81,6 @@ export function resolveSettings(
     keyRefreshMs = 60_000,
   } = options;
   const { follow = hasToken, receipts = hasToken, clock, prepare } = options;
-  if ("redirect" in options) {
-    throw new TypeError("`redirect` was removed; drop it, and take each handler's database from `guard.db`");
-  }
   checkNames(options, OPTION_NAMES);
   if (options.agent !== undefined && typeof options.agent !== "function") {
     throw new TypeError("`agent` must be a function that returns the name of the calling agent's account");

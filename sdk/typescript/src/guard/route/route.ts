@@ -251,7 +251,7 @@ export function publish<Command, Context>(
   if (isProtected(options)) kinds = { ...kinds, ...PROTECTED_KINDS };
   // This comes first, because `checkNames` would not say why an effect has no `disregardsIndependent` or `summary`.
   const write = options as WriteRouteOptions<Command, Context>;
-  const misuse = wrongPositions(write) ?? wrongSummary(write) ?? removedOption(options);
+  const misuse = wrongPositions(write) ?? wrongSummary(write);
   if (misuse) throw new TypeError(`${method} ${path}: ${misuse}`);
   checkNames(options, kinds);
   const problem =
@@ -284,14 +284,6 @@ export function publish<Command, Context>(
     ...(write.summary && { summary: true }),
     ...publishFurther(options, parameters(templateOf(path))),
   };
-}
-
-function removedOption(options: object): string | undefined {
-  if (!("commits" in options)) return undefined;
-  return (
-    "`commits` was removed, because a handler's commit is now real; drop it, or if the route commits several " +
-    "times and has no effect outside the database, replace it with `atomic`"
-  );
 }
 
 function wrongSummary(options: { summary?: boolean; deadlineMs?: number }): string | undefined {

@@ -307,8 +307,4 @@ export default function commits() {
     assert.equal(await result({ "if-match": '"1"', "x-slow": "true" }), "503 busy");
     assert.deepEqual(await row(), { version: "2", value: "fails" });
   });
-
-  test("`commits` fails with its upgrade step", async (t) => {
-    await assert.rejects(serveNotes(t, { route: { commits: true } }), /`commits` was removed.*`atomic`/);
-  });
 }

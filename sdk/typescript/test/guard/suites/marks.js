@@ -298,11 +298,4 @@ export default function marks() {
     assert.match(await sendMessage(BOT), OUTSIDE);
     assert.deepEqual([await sendMessage(), await text(id)], ["saved", "a!"]);
   });
-
-  test("the options of redirection fail with their upgrade step", async (t) => {
-    for (const redirect of [true, false])
-      await assert.rejects(serveNotes(t, { redirect }), /removed.*`guard.db`/);
-    const { guard } = await serveNotes(t);
-    assert.throws(() => guard.pool, /removed.*`guard.db`/);
-  });
 }
