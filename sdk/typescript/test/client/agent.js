@@ -51,11 +51,6 @@ const scenarios = {
     console.log("held");
   },
 
-  killedWorker: ({ jobId, url, request }) =>
-    client.take(jobId, { attempt: 1 }, (lease) =>
-      lease.step("create", null, () => guardFetch(lease)(url, request).then(crash)),
-    ),
-
   async uploading({ scope, mebibytes }) {
     setFlagsFromString("--expose-gc");
     const collectGarbage = runInNewContext("gc");

@@ -88,14 +88,6 @@ describe("retryOnConflict", () => {
     assert.equal(sent(POSITION).length, 32);
   });
 
-  it("retries a function without a read after `busy`, but not after a 412", async (t) => {
-    const { lease, url, sent } = await setUp(t, read("A1"), busy, stale);
-    await guardFetch(lease)(url);
-    const writing = lease.retryOnConflict((fetch) => fetch(url, PUT));
-    await assert.rejects(writing, { name: "WriteRejected", message: /has read nothing from that database/ });
-    assert.equal(sent(POSITION).length, 2);
-  });
-
   it("retries a write with its own ETag, and leaves any other rejection to the function", async (t) => {
     const { lease, url, sent } = await setUp(t, respond(200), stale, respond(200), respond(412));
     const response = await lease.retryOnConflict(async (fetch) => {

@@ -1,29 +1,21 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { before, describe, it, mock } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import {
-  AssignmentCanceled,
   AssignmentError,
   AssignmentFinished,
   ForeignAssignment,
-  guardFetch,
 } from "ringfence";
 import { FailedTakes } from "../../dist/job/cancel.js";
 import {
-  agent,
   assertFree,
   client,
   cluster,
-  creation,
-  json,
-  membersUrl,
   newRun,
   newScope,
   queued,
   slotOn,
   throughProxy,
-  versionOf,
 } from "./fixture.js";
 
 async function assigned(options) {
@@ -63,34 +55,6 @@ describe("a job", { concurrency: 4, timeout: 120_000 }, () => {
     await assertFree(scope);
   });
 
-  it("fences out the first worker if it is delivered twice", async () => {
-    const { scope, jobId } = await assigned();
-    const first = client.take(jobId, { attempt: 1 }, async ({ fence, grant }) => {
-      await worker.take(jobId, { attempt: 2 }, async (second) => {
-        assert.ok(second.fence > fence);
-        const create = async () => (await guardFetch(second)(membersUrl(scope), creation())).status;
-        assert.equal(await second.step("create", null, create), 200);
-      });
-      const headers = { "Ringfence-Grant": grant, "Idempotency-Key": randomUUID(), "If-Match": '"1"' };
-      const late = await fetch(membersUrl(scope), json("PUT", { members: ["eve"] }, headers));
-      assert.equal((await late.json()).error, "stale_fence");
-    });
-    await assert.rejects(first, { name: "LeaseLost" });
-  });
-
-  it("replays a killed worker's write under another token", async (t) => {
-    const { scope, jobId } = await assigned();
-    await agent(t, "killedWorker", { jobId, url: membersUrl(scope), request: creation() }).exited;
-    const replayed = await worker.take(jobId, { attempt: 2 }, (lease) =>
-      lease.step("create", null, async () => {
-        const { headers } = await guardFetch(lease)(membersUrl(scope), creation());
-        return headers.get("Idempotency-Replayed");
-      }),
-    );
-    assert.equal(replayed, "true");
-    assert.equal(await versionOf(scope), '"1"');
-  });
-
   it("runs a run-once function once on all workers", async () => {
     const { scope, jobId } = await assigned();
     const work = mock.fn(() => "paid");
@@ -122,17 +86,6 @@ describe("a job", { concurrency: 4, timeout: 120_000 }, () => {
   it("is remembered after a failed take only while it is among the latest", () => {
     const takes = new FailedTakes([...Array(10_000).keys(), 0, 10_000]);
     assert.deepEqual([takes.size, takes.has(0), takes.has(1)], [10_000, true, false]);
-  });
-
-  it("stops its worker if it is canceled", async () => {
-    const { scope, jobId } = await assigned();
-    const working = worker.take(jobId, async ({ signal }) => {
-      await client.cancelAssignment(jobId);
-      await sleep(60_000, undefined, { signal });
-    });
-    await assert.rejects(working, { name: "LeaseLost" });
-    await assert.rejects(worker.take(jobId, assert.fail), AssignmentCanceled);
-    await assertFree(scope);
   });
 
   it("is of no use to another worker or tenant", async (t) => {

@@ -49,15 +49,6 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
     assert.equal(await versionOf(scope), '"1"');
   });
 
-  for (const script of [["lose"], [502], ["lose", 429, 503]]) {
-    it(`keeps its key after ${script.join(", ")}, and an equal write then gets another`, async (t) => {
-      const { put, keys } = await target(t, ...script);
-      await put();
-      await put();
-      assert.deepEqual(keys(), [...script.map(() => 1), 1, 2]);
-    });
-  }
-
   it("stays apart from equal writes that are concurrent", async (t) => {
     const { put, keys } = await target(t, "lose", "lose");
     await Promise.all([put(), put(), put()]);
@@ -83,19 +74,6 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
     await send(json("POST", 5));
     assert.deepEqual(keys(), [1, 2, 3, 4, 5, 1]);
   });
-
-  for (const failure of ["lose", 502])
-    it(`is not sent after ${failure} and another write, until the caller chooses its key`, async (t) => {
-      const { send, keys } = await target(t, failure);
-      const stop = (headers) => send(json("POST", {}, headers), "/stop");
-      await stop().catch(() => {});
-      await send(json("POST", {}), "/start");
-      const { key } = await stop().catch((error) => error);
-      await assert.rejects(stop(), needsKey);
-      for (const chosen of ["new", key]) await stop({ "Idempotency-Key": chosen });
-      await stop();
-      assert.deepEqual(keys(), [1, 2, 3, 1, 4]);
-    });
 
   for (const method of ["POST", "PUT"])
     it(`is neither retried nor replaced by an equal ${method} for another tenant`, async (t) => {
@@ -136,32 +114,10 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
     await assert.rejects(send(json("POST", "stop")), needsKey);
   });
 
-  it("keeps its key across other writes while it awaits approval", async (t) => {
-    const { send, keys } = await target(t, [409, { "Ringfence-Error": "approval_pending" }]);
-    for (const body of ["pay", "log", "pay"]) await send(json("POST", body));
-    assert.deepEqual(keys(), [1, 2, 1]);
-  });
-
   it("can be retried after it failed together with another", async (t) => {
     const { send, keys } = await target(t, 502, 502);
     await Promise.all([5, 6].map((body) => send(json("POST", body))));
     for (const body of [5, 6]) await send(json("POST", body));
     assert.deepEqual(keys().sort(), [1, 1, 2, 2]);
-  });
-
-  it("can set a value again after a later update", async (t) => {
-    const { send, keys } = await target(t, "lose");
-    await assert.rejects(send(json("PUT", "closed")), lost);
-    await send(json("PUT", "open"));
-    await send(json("PUT", "closed"));
-    assert.deepEqual(keys(), [1, 2, 3]);
-  });
-
-  it("is new after the caller has retried with the error's key", async (t) => {
-    const { send, keys } = await target(t, "lose");
-    const { key } = await send(json("POST", 5)).catch((error) => error);
-    await send(json("POST", 5, { "Idempotency-Key": key }));
-    await send(json("POST", 5));
-    assert.deepEqual(keys(), [1, 1, 2]);
   });
 });

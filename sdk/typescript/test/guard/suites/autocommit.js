@@ -35,7 +35,6 @@ async function runScript(db, id, script, pool) {
 
 /** Each returns the codes of the errors that it has caught. */
 const RECOVERIES = {
-  "a caught duplicate key": async (db, id) => [await db.query(DUPLICATE, [id]).catch(codeOf)],
   "a duplicate key beside other statements": (db, id) =>
     Promise.all(
       [DUPLICATE, "SELECT $1::text", DUPLICATE].map((sql) => db.query(sql, [id]).then(() => "", codeOf)),

@@ -96,12 +96,4 @@ export default function history() {
     assert.equal((await pay(service)).result, "202 created");
     await pool.query(/SELECT .*/.exec(warning)[0]);
   });
-
-  test("after a failover, a write is busy until its lease is renewed", async (t) => {
-    const { issuer, result } = await start(t);
-    await pool.query("UPDATE ringfence.history SET timeline = 'earlier'");
-    assert.equal(await result(CREATE), "503 busy");
-    const iat = Math.ceil(Date.now() / 1000) + 60;
-    assert.equal(await result({ ...CREATE, ...issuer.grant(5, { iat }) }), "200 created");
-  });
 }

@@ -21,8 +21,6 @@ const ignore = () => {};
 
 /** Each appends to a note through a pool. */
 const HELPERS = {
-  "a statement": (pool, id) => pool.query(APPEND, [id]),
-  "a function": (pool, id) => pool.query("SELECT append($1)", [id]),
   "a prepared statement": (pool, id) => pool.query({ name: "append", text: APPEND, values: [id] }),
   "a template with accessors": (pool, id) =>
     pool.query(

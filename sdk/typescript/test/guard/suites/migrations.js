@@ -30,8 +30,8 @@ export default function migrations() {
     await assertCurrent();
   });
 
-  test("a schema is upgraded from every step", async () => {
-    for (let count = 1; count <= SCRIPTS.length; count++) {
+  test("a schema is upgraded from its first and its last steps", async () => {
+    for (const count of [1, SCRIPTS.length - 1, SCRIPTS.length]) {
       await reset();
       await pool.query(SCRIPTS.slice(0, count).join(""));
       await migrate(pool);

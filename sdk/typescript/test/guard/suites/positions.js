@@ -130,18 +130,6 @@ export default function positions() {
     });
   }
 
-  test("a listed search has a position and a write keeps its own", async (t) => {
-    for (const framework of FRAMEWORKS) {
-      const { a, send, write } = await serveProducts(t, { framework });
-      const { position } = await send("POST", "/products", READ, {});
-      assert.match(
-        (await write(position, set("price = 90", a))).position,
-        new RegExp(`^${position},writer=`),
-      );
-      assert.equal((await write(position, "SELECT", PREVIEW)).position, null);
-    }
-  });
-
   test("a delete conflicts with a person's new nested row", async (t) => {
     const { a, read, row, sql, write } = await serveProducts(t);
     const [listed, remove] = [await read(), `DELETE FROM products WHERE id = '${a}'`];

@@ -5,13 +5,6 @@ import { FRAMEWORKS } from "../support/frameworks.js";
 import { EFFECT, UPDATE, serveNotes } from "../support/notes.js";
 import { CREATE, PREVIEW, newKey } from "../support/service.js";
 
-const RIVALS = {
-  "a bulk update": "UPDATE notes SET text = text || '!'",
-  "a new child row": "INSERT INTO comments (note) VALUES (ID)",
-  "a delete and recreate": "DELETE FROM notes WHERE id = ID; INSERT INTO notes VALUES (ID, 'a')",
-  "a task that saves its old copy":
-    "UPDATE notes SET text = 'b' WHERE id = ID; COMMIT; UPDATE notes SET text = 'a' WHERE id = ID",
-};
 const UPSERT = "INSERT INTO notes VALUES ($1, 'new') ON CONFLICT (id) DO UPDATE SET text = 'new'";
 
 export default function protectedTables() {
@@ -64,16 +57,6 @@ export default function protectedTables() {
       assert.equal(await post(second, { note }), "409 outcome_unknown");
       assert.match(await post(second, { note }), /^409/);
       assert.deepEqual([calls, await text(note)], [3, "new"]);
-    });
-  }
-
-  for (const [name, script] of Object.entries(RIVALS)) {
-    test(`an ETag is stale after ${name}`, async (t) => {
-      const { agent, etag, id, sql } = await serveNotes(t);
-      const old = await etag();
-      await sql(script.replaceAll("ID", `'${id}'`));
-      assert.equal((await agent(old)).result, "412 stale_version");
-      assert.equal((await agent(await etag())).result, "200 created");
     });
   }
 

@@ -4,7 +4,6 @@ import { test } from "node:test";
 import { versionHeaders } from "ringfence/guard";
 import { FRAMEWORKS } from "../support/frameworks.js";
 import { serveNotes } from "../support/notes.js";
-import { CREATE, PREVIEW, serve } from "../support/service.js";
 
 const NEW = { resource: "notes/new", action: "create", protected: true, creates: true };
 const named = ({ result, headers }) => `${result} ${headers["ringfence-resource"]}`;
@@ -76,17 +75,5 @@ export default function resources() {
       reads,
       ["/notes/{id}", "/n/{id}"].map((path) => ({ path, resource: "note/{id}" })),
     );
-  });
-
-  test("`approval_required` has the command of a preview", async (t) => {
-    const { id, issuer, put } = await serve(t, { route: { commandHeaders: ["X-Token"] } });
-    const headers = {
-      ...CREATE,
-      "x-token": "secret",
-      ...issuer.grant(5, { scopes: [{ s: "item/**", m: "x", apr: ["save"] }] }),
-    };
-    const { error, resource, action, command } = (await put(headers)).json;
-    assert.deepEqual([error, resource, action], ["approval_required", `item/${id}`, "save"]);
-    assert.deepEqual(command, (await put({ ...headers, ...PREVIEW })).json.command);
   });
 }

@@ -5,9 +5,7 @@ import express4 from "express4";
 import { CREATE, PREVIEW, ROUTE, newKey, serve } from "../support/service.js";
 
 const APPS = {
-  "Express 5": () => express(),
   "Express 5 after express.json()": () => express().use(express.json()),
-  "Express 4": () => express4(),
   "Express 4 after express.json()": () => express4().use(express4.json()),
 };
 

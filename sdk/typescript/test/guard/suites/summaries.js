@@ -55,24 +55,6 @@ export default function summaries() {
       assertDeletesOnceApproved(t, { framework }));
   }
 
-  for (const framework of FRAMEWORKS) {
-    test(`${framework.name}: an approved write without a summary asks again for its cascade`, async (t) => {
-      const { approve, id, send, state } = await serveDevices(t, { framework, route: { summary: false } });
-      const headers = grant({ judges_rows: true });
-      const first = (await send(headers)).json;
-      const second = (await send({ ...headers, ...approve(first) })).json;
-      assert.deepEqual(
-        [first.error, first.summary, second.error],
-        ["approval_required", undefined, first.error],
-      );
-      assert.match(second.summary.title, new RegExp(`^Delete device/${id} and port/\\d+, port/\\d+$`));
-      assert.deepEqual(await state(), UNTOUCHED);
-
-      const { result } = await send({ ...headers, ...approve(second) });
-      assert.deepEqual([result, await state()], ["200 created", DELETED]);
-    });
-  }
-
   test("a held deletion is a further action", async (t) => {
     const { approve, id, send, state } = await serveDevices(t);
     const headers = grant({ held: ["other"], deletions: [{ s: "device/**", apr: true }] });

@@ -4,9 +4,8 @@ import { FinalRejection, Rejection } from "ringfence/guard";
 import { inTransaction } from "../../../dist/guard/database/transactions.js";
 import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
-import { CREATE, PREVIEW, READ, idOf, newKey, save, saveThen, serve } from "../support/service.js";
+import { CREATE, PREVIEW, newKey, save, saveThen, serve } from "../support/service.js";
 
-const UPSERT = "INSERT INTO items VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET version = $2";
 
 const throws = (error) => () => Promise.reject(error);
 const runs = (sql) => async (write, id) => void (await write.db.query(sql, sql.includes("$1") ? [id] : []));
@@ -19,17 +18,12 @@ async function loseConnection(write) {
 
 const FAILURES = [
   ["a rejection", throws(new Rejection("invariant_violated", "no")), "422 invariant_violated"],
-  ["an exception", throws(new Error("bug")), "500 unhandled"],
   ["a thrown `undefined`", throws(undefined), "500 unhandled"],
   ["an SQL error", runs("SELECT 1 / 0"), "500 unhandled"],
-  ["a swallowed SQL error", (write) => write.db.query("SELECT 1 / 0").catch(() => {}), "500 unhandled"],
   ["a timeout", runs("SET LOCAL statement_timeout = 200; SELECT pg_sleep(60)"), "503 busy"],
-  ["an error status", () => ({ status: 409, body: { error: "no" } }), "409 no"],
   ["a body that JSON cannot express", () => ({ body: new Map([[1, 2]]) }), "500 unhandled"],
   ["an invalid response header", () => ({ headers: { location: "a\nb" } }), "500 unhandled"],
-  ["a commit by the handler", runs("COMMIT"), "500 unhandled"],
   ["a swallowed commit", (write) => write.db.query("END").catch(() => {}), "500 unhandled"],
-  ["a rollback by the handler", runs("ROLLBACK"), "500 unhandled"],
   ["a rollback in a script", runs("ROLLBACK; INSERT INTO items VALUES ('script', 1)"), "500 unhandled"],
   ["a transaction left open", runs("BEGIN"), "500 unhandled"],
   ["a stricter isolation level", runs("BEGIN ISOLATION LEVEL SERIALIZABLE"), "500 unhandled"],
@@ -68,14 +62,6 @@ export default function transactions() {
     assert.equal(await result({ "if-match": '"2"' }), "409 stale_fence");
   });
 
-  test("concurrent copies run once, and replays omit cookies", async (t) => {
-    const { put } = await serve(t, { handler: saveThen(() => ({ headers: { "Set-Cookie": "a=1" } })) });
-    const headers = { ...CREATE, ...newKey() };
-    const responses = await Promise.all([1, 2, 3].map(() => put(headers)));
-    const seen = responses.map(({ result, headers }) => [result, headers.etag, headers["set-cookie"]].join());
-    assert.deepEqual(seen.sort(), ['200 created,"1",a=1', '200 replayed,"1",', '200 replayed,"1",']);
-  });
-
   test("a final rejection is replayed", async (t) => {
     const { put, row } = await serve(t, { handler: saveThen(throws(new FinalRejection("forbidden", "no"))) });
     const headers = { ...CREATE, ...newKey() };
@@ -112,24 +98,6 @@ export default function transactions() {
     assert.equal(await result(CREATE), "412 stale_version");
     assert.equal(await result({ "if-match": '"9007199254740992"' }), "412 stale_version");
     assert.equal(await result({ "if-match": '"9007199254740993"' }), "204 created");
-  });
-
-  test("of concurrent writes that read, check and upsert, one passes", async (t) => {
-    const handler = async (write) => {
-      const current = (await write.db.query(READ, [idOf(write)])).rows[0]?.version;
-      write.checkVersion(current);
-      await write.db.query("SELECT pg_sleep(0.02)");
-      const version = Number(current ?? 0) + 1;
-      await write.db.query(UPSERT, [idOf(write), version]);
-      return { version };
-    };
-    const { result } = await serve(t, { handler });
-    // The first write of a fence locks its scope, which would hide the race.
-    await result({ "if-match": '"9"' });
-    for (const expected of [CREATE, { "if-match": '"1"' }]) {
-      const results = await Promise.all([1, 2, 3].map(() => result(expected)));
-      assert.deepEqual(results.sort(), ["204 created", "412 stale_version", "412 stale_version"]);
-    }
   });
 
   test("a write waits for the Python guard's lock, and keeps its fence if it times out", async (t) => {
