@@ -14,7 +14,7 @@ from .confinement import Confinement
 from .coroutines import entered, resolved
 from .database import Database, is_idle
 from .psycopg_patches import (
-    Savepoints,
+    ConnectionMethods,
     confined,
     counting_as_block,
     imitating_autocommit,
@@ -31,7 +31,7 @@ class Psycopg(Database):
         self._expects_autocommit = native.autocommit and not self.in_transaction()
         self._outer_savepoint: str | None = None
         self._must_begin = False
-        self._savepoints: Savepoints | None = None
+        self._methods: ConnectionMethods | None = None
 
     def in_transaction(self) -> bool:
         return not is_idle(self.native)
@@ -77,13 +77,13 @@ class Psycopg(Database):
 
     @asynccontextmanager
     async def taking_commits(self, commits: Commits) -> AsyncIterator[None]:
-        self._savepoints = Savepoints(self.native, commits, self._outer_savepoint, self.has_earlier_work)
-        with overridden(self.native, **self._savepoints.methods(self.is_async)):
+        self._methods = ConnectionMethods(self.native, commits, self._outer_savepoint, self.has_earlier_work)
+        with overridden(self.native, **self._methods.attributes(self.is_async)):
             yield
 
     async def commit_saved_rows(self) -> None:
-        if self._expects_autocommit and self._savepoints:
-            await self._savepoints.commit_saved_rows()
+        if self._expects_autocommit and self._methods:
+            await self._methods.commit_saved_rows()
 
     def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         return imitating_autocommit(self.native) if self._expects_autocommit else nullcontext()

@@ -1,7 +1,7 @@
 """The guard's changes to a handler's connection of psycopg, which Django and SQLAlchemy also use."""
 
 import functools
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any
 
@@ -17,7 +17,8 @@ from .commits import Commits
 from .confinement import Confinement, controls_transaction, written_tables
 from .coroutines import resolved, run_blocking
 from .database import ErrorListener, is_idle
-from .statements import HANDLER_SAVEPOINT, Statement, encoded, send_each
+from .savepoints import Savepoints
+from .statements import Statement, encoded, send_each
 
 Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
 Cursor = psycopg.Cursor[Any] | psycopg.AsyncCursor[Any]
@@ -27,12 +28,10 @@ Method = Callable[..., Any]
 _CONFINEMENT = "x_ringfence_confinement"
 # The attribute of a connection whose handler expects autocommit.
 _AUTOCOMMIT = "x_ringfence_autocommit"
-# The attribute of a connection with the `Savepoints` of its handler.
-_SAVEPOINTS = "x_ringfence_savepoints"
+# The attribute of a connection with the `ConnectionMethods` of its handler.
+_METHODS = "x_ringfence_methods"
 _QUERY_METHODS = ("execute", "executemany", "copy", "stream")
 _STATEMENT = "SAVEPOINT ringfence_statement"
-_SET = f"SAVEPOINT {HANDLER_SAVEPOINT}"
-_CHECK = "SAVEPOINT ringfence_check"
 
 
 def require_patchable(connection: Connection) -> None:
@@ -107,8 +106,8 @@ async def _execute(connection: Connection, confinement: Confinement, query: str,
     await confinement.prepare(query, is_idle(connection), functools.partial(_run_unchecked, connection))
     autocommit: _Autocommit | None = getattr(connection, _AUTOCOMMIT, None)
     result = await (autocommit.execute(confinement, query, send) if autocommit else resolved(send()))
-    if savepoints := getattr(connection, _SAVEPOINTS, None):
-        await savepoints.check_statement(query)
+    if methods := getattr(connection, _METHODS, None):
+        await methods.check_statement(query)
     return result
 
 
@@ -211,12 +210,12 @@ def observing_errors(connection: Connection, listener: ErrorListener) -> Abstrac
 
 def plain_transaction(connection: Connection) -> Method:
     """Return the connection's own `transaction`, even within the handler of another write."""
-    savepoints: Savepoints | None = getattr(connection, _SAVEPOINTS, None)
-    return savepoints.plain_transaction if savepoints else connection.transaction
+    methods: ConnectionMethods | None = getattr(connection, _METHODS, None)
+    return methods.plain_transaction if methods else connection.transaction
 
 
-class Savepoints:
-    """Stands in for the transaction methods of a connection. A savepoint follows the handler's last commit.
+class ConnectionMethods:
+    """Stands in for the transaction methods of a connection.
 
     `outer` is the guard's own savepoint, if it has one. `has_earlier_work` means that the application has
     begun the transaction.
@@ -230,6 +229,7 @@ class Savepoints:
         self._commits = commits
         self._confinement = commits.confinement
         self._sql = Unchecked(connection)
+        self._savepoints = Savepoints(self._sql, commits, lambda: bool(self._confinement.failure))
         self._outer = [outer] if outer else []
         self._outer_blocks = open_blocks(connection)
         self._is_set = commits.has_own_blocks
@@ -237,22 +237,23 @@ class Savepoints:
         is_settled = self._is_set and not (outer or has_earlier_work)
         self._settled_queries = self._confinement.queries if is_settled else None
 
-    def methods(self, is_async: bool) -> dict[str, object]:
+    def attributes(self, is_async: bool) -> dict[str, object]:
         if is_async:
             own = {"transaction": self._async_block, "commit": self._commit, "rollback": self._rollback}
-            return {**own, _SAVEPOINTS: self}
+            return {**own, _METHODS: self}
         return {
             "transaction": self._block,
             "commit": lambda: run_blocking(self._commit()),
             "rollback": lambda: run_blocking(self._rollback()),
-            _SAVEPOINTS: self,
+            _METHODS: self,
         }
 
     async def check_statement(self, query: str) -> None:
         """Check the changes after a write that would have committed by itself."""
         commits = self._connection.autocommit and self._commits.has_own_blocks and self._is_outside_blocks()
         if commits and not self._is_in_pipeline() and written_tables(query):
-            await self._check(f"RELEASE {_CHECK}")
+            self._confinement.raise_failure()
+            await self._run(self._savepoints.check)
 
     async def commit_saved_rows(self) -> None:
         is_open = self._connection.pgconn.transaction_status == TransactionStatus.INTRANS
@@ -277,8 +278,9 @@ class Savepoints:
 
         if is_real:
             self._is_set, self._settled_queries = True, self._confinement.queries
-        elif not self._is_in_pipeline():  # A pipeline takes one statement at a time.
-            await self._check(f"RELEASE {_SET if self._is_set else _CHECK}; {_SET}")
+        elif not self._is_in_pipeline():  # A pipeline would report the check's failure too late.
+            self._confinement.raise_failure()
+            await self._run(lambda: self._savepoints.advance(self._is_set))
             self._is_set = True
 
     async def _rollback(self) -> None:
@@ -287,25 +289,15 @@ class Savepoints:
             await self._return_to_savepoint()
 
     async def _set(self) -> None:
-        await self._run(_SET)
+        await self._run(self._savepoints.set)
         self._is_set = True
 
     async def _return_to_savepoint(self) -> None:
         self._confinement.has_likely_change = False
         if self._is_set:
-            await self._run(f"ROLLBACK TO {_SET}")
+            await self._run(self._savepoints.roll_back)
         else:
             self._confinement.ended = True
-
-    async def _check(self, release: str) -> None:
-        self._confinement.raise_failure()
-        try:
-            await self._run("; ".join([_CHECK, *self._commits.checkpoint(), release]))
-        except psycopg.Error:
-            # A failed commit leaves the connection usable, so that the handler can release its locks.
-            if self._confinement.failure:
-                await self._run(f"ROLLBACK TO {_CHECK}")
-            raise
 
     @contextmanager
     def _block(self, *args: object, **options: object) -> Iterator[object]:
@@ -352,8 +344,7 @@ class Savepoints:
     def _is_in_pipeline(self) -> bool:
         return bool(self._connection.pgconn.pipeline_status != PipelineStatus.OFF)
 
-    async def _run(self, statement: str) -> None:
-        log.debug("standing in for the handler's transaction with `%s`", statement)
+    async def _run(self, step: Callable[[], Awaitable[None]]) -> None:
         self._confinement.require_open(is_idle(self._connection))
-        await self._sql.run(statement)
+        await step()
         self._settled_queries = self._confinement.queries

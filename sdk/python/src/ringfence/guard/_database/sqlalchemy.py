@@ -18,7 +18,7 @@ from .coroutines import run_blocking
 from .database import Database
 from .sqlalchemy_equal_values import checking_equal_values, with_position_checks
 from .sqlalchemy_hooks import holding_hooks, in_phase
-from .sqlalchemy_patches import Savepoints, Sender, confined, require_patchable, roll_back, row_of
+from .sqlalchemy_patches import Sender, SessionMethods, confined, require_patchable, roll_back, row_of
 from .statements import Statement
 
 T = TypeVar("T")
@@ -56,17 +56,17 @@ class SqlAlchemy(Database):
 
     @asynccontextmanager
     async def taking_commits(self, commits: Commits) -> AsyncIterator[None]:
-        db, connection, savepoints = await self._sync(
-            lambda db: (db, _connection(db), Savepoints(db, commits))
+        db, connection, methods = await self._sync(
+            lambda db: (db, _connection(db), SessionMethods(db, commits))
         )
         try:
             with with_position_checks(connection, commits.checks_positions):
-                with overridden(db, **savepoints.methods()):
+                with overridden(db, **methods.attributes()):
                     yield
-                await self._sync(lambda _: savepoints.finish())
+                await self._sync(lambda _: methods.finish())
         except Exception:
             with suppress(Exception):  # The guard's own rollback follows.
-                await self._sync(lambda _: savepoints.end(keep=False))
+                await self._sync(lambda _: methods.end(keep=False))
             raise
 
     @contextmanager

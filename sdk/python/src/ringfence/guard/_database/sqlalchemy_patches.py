@@ -21,13 +21,13 @@ from .confinement import Confinement, written_tables
 from .coroutines import run_blocking
 from .database import ErrorListener, is_idle
 from .psycopg_patches import text_of
+from .savepoints import Savepoints
 from .sqlalchemy_hooks import has_changes, hooks_of, in_phase, require_patchable_hooks
-from .statements import HANDLER_SAVEPOINT, Statement, encoded, savepoint, send_each
+from .statements import HANDLER_SAVEPOINT, Statement, encoded, send_each
 from .tags import untagged
 
 # A flush can make a listener add further changes. SQLAlchemy's commit has the same limit.
 _MAX_FLUSHES = 100
-_CHECK = "ringfence_check"
 _CONNECTION_NAMES = ("_handle_dbapi_exception", "_release_savepoint_impl", "_savepoint_impl")
 # By asyncpg's connection, which has no `__dict__`.
 _ERROR_LISTENERS: dict[object, ErrorListener] = {}
@@ -197,7 +197,7 @@ def _open_savepoints(connection: Connection) -> list[str]:
     return names
 
 
-class Savepoints:
+class SessionMethods:
     """Stands in for the transaction methods of a session or connection, and for the result of `begin()`.
 
     The guard sends the handler's savepoint with its other statements, and only tells SQLAlchemy about it.
@@ -211,12 +211,13 @@ class Savepoints:
         self._outer = db.get_nested_transaction()
         self._connection = db.connection() if isinstance(db, Session) else db
         self._sql = Sender(self._connection)
+        self._savepoints = Savepoints(self._sql, commits, lambda: not self._connection.invalidated)
         self._outer_names = _open_savepoints(self._connection)
         self._has_committed = False
         if commits.has_own_blocks:
             self._adopt()
 
-    def methods(self) -> dict[str, object]:
+    def attributes(self) -> dict[str, object]:
         return {"begin": self.begin, "commit": self.commit, "rollback": self.rollback, "close": self.close}
 
     def begin(self, nested: bool = False) -> object:
@@ -263,16 +264,7 @@ class Savepoints:
     def _check(self) -> None:
         is_set = HANDLER_SAVEPOINT in _open_savepoints(self._connection)[len(self._outer_names) :]
         self._forget()
-        start, end = savepoint(_CHECK), Statement(f"RELEASE {_CHECK}")
-        release = [Statement(f"RELEASE {HANDLER_SAVEPOINT}")] if is_set else []
-        checks = map(Statement, self._commits.checkpoint())
-        try:
-            self._send(*release, start, *checks, end, savepoint(HANDLER_SAVEPOINT))
-        except DBAPIError:
-            # A failed commit leaves the connection usable, so that the handler can release its locks.
-            if start.is_done and not (end.is_done or self._connection.invalidated):
-                self._send(Statement(f"ROLLBACK TO {_CHECK}"))
-            raise
+        run_blocking(self._savepoints.advance(is_set))
 
     def _announce(self) -> None:
         """Call the listeners of the commit, and those that give each transaction its local settings."""
@@ -289,7 +281,7 @@ class Savepoints:
                     dispatch = self._db.dispatch
                     dispatch.after_begin(self._db, self._db.get_transaction(), connection)
                 if uses:  # The handler's rollback must not undo those settings.
-                    self._send(savepoint(HANDLER_SAVEPOINT))
+                    run_blocking(self._savepoints.set())
 
     def rollback(self) -> None:
         if not (self._commits.has_own_blocks or self._has_committed):
@@ -301,7 +293,7 @@ class Savepoints:
             self.end(keep=False)
             if isinstance(self._db, Session):
                 self._db.expire_all()
-            self._send(savepoint(HANDLER_SAVEPOINT))
+            run_blocking(self._savepoints.set())
             self._adopt()
         self._confinement.needs_commit = not self._has_committed
         self._confinement.has_likely_change = False
@@ -319,7 +311,7 @@ class Savepoints:
             self._db.expunge_all()
         self.rollback()
 
-    def __enter__(self) -> "Savepoints":
+    def __enter__(self) -> "SessionMethods":
         return self
 
     def __exit__(self, error: object, *_: object) -> None:
@@ -359,6 +351,3 @@ class Savepoints:
             self._db.begin_nested()
             if isinstance(self._db, Session):
                 self._db.connection()  # A session sets a savepoint only when it needs the connection.
-
-    def _send(self, *statements: Statement) -> None:
-        run_blocking(self._sql.send(*statements))

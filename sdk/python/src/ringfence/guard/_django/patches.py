@@ -20,15 +20,17 @@ from .._database.commit_counts import counting, current_count
 from .._database.commits import Commits
 from .._database.confinement import Confinement, controls_transaction, written_tables
 from .._database.coroutines import run_blocking
+from .._database.database import is_idle
 from .._database.psycopg_patches import Unchecked, text_of
+from .._database.savepoints import Savepoints
 
 if TYPE_CHECKING:
     from rest_framework.views import APIView
 
 # The attribute of a connection whose handler expects autocommit.
 _AUTOCOMMIT = "x_ringfence_autocommit"
-# The attribute of a connection with the `Savepoints` of its handler.
-_SAVEPOINTS = "x_ringfence_savepoints"
+# The attribute of a connection with the `ManualTransactions` of its handler.
+_MANUAL = "x_ringfence_manual"
 # The attribute of a request with the function to call after its authentication.
 _AUTHENTICATED = "x_ringfence_authenticated"
 _STATEMENT = "SAVEPOINT ringfence_statement"
@@ -52,7 +54,7 @@ def in_test_case(connection: BaseDatabaseWrapper) -> bool:
     return any(block._from_testcase for block in vars(connection)["atomic_blocks"])
 
 
-class Savepoints:
+class ManualTransactions:
     """Stands in for the methods of manual transaction management, which Django forbids in `atomic`."""
 
     def __init__(self, connection: BaseDatabaseWrapper, commits: Commits, expects_autocommit: bool) -> None:
@@ -61,6 +63,7 @@ class Savepoints:
         self._commits = commits
         self._confinement = commits.confinement
         self._sql = Unchecked(connection.connection)
+        self._savepoints = Savepoints(self._sql, commits, lambda: not connection.connection.closed)
         self._expects_autocommit = expects_autocommit
         self._outer_blocks = len(connection.savepoint_ids)
         self._savepoint: str | None = None
@@ -74,7 +77,7 @@ class Savepoints:
             "set_autocommit": self._set_autocommit,
             # `atomic(durable=True)` fails if it finds an enclosing block here.
             "atomic_blocks": [it for it in vars(self._connection)["atomic_blocks"] if it._from_testcase],
-            _SAVEPOINTS: self,
+            _MANUAL: self,
         }
 
     def is_at_depth(self, blocks: int) -> bool:
@@ -88,12 +91,11 @@ class Savepoints:
         return "; ".join(self._commits.checkpoint())
 
     def commit_block(self) -> None:
-        """A failed commit leaves the connection usable, so that the handler can release its locks."""
         self._confinement.raise_failure()
         if self._commits.has_own_blocks:
-            driver = self._connection.connection
-            with self._connection.wrap_database_errors, driver.transaction():
-                driver.execute(self.checkpoint, prepare=False)
+            self._confinement.require_open(is_idle(self._connection.connection))
+            with self._connection.wrap_database_errors:
+                run_blocking(self._savepoints.check())
 
     def prepare_commit(self) -> bool:
         """Return whether an explicit commit is real. If so, `commit_prepared` must follow."""
@@ -176,13 +178,13 @@ class Savepoints:
 def taking_commits(
     connection: BaseDatabaseWrapper, commits: Commits, expects_autocommit: bool
 ) -> Iterator[None]:
-    savepoints = Savepoints(connection, commits, expects_autocommit)
-    with overridden(connection, **savepoints.attributes()), connection.execute_wrapper(savepoints.execute):
+    manual = ManualTransactions(connection, commits, expects_autocommit)
+    with overridden(connection, **manual.attributes()), connection.execute_wrapper(manual.execute):
         yield
 
 
 def commit_saved_rows(connection: BaseDatabaseWrapper) -> None:
-    getattr(connection, _SAVEPOINTS).commit_saved_rows()
+    getattr(connection, _MANUAL).commit_saved_rows()
 
 
 class _Autocommit:
@@ -198,7 +200,7 @@ class _Autocommit:
         self._outer_blocks = len(connection.savepoint_ids)
         self._plain_set_autocommit = connection.set_autocommit
         self._is_manual = False
-        self._checkpoint: str = getattr(connection, _SAVEPOINTS).checkpoint
+        self._checkpoint: str = getattr(connection, _MANUAL).checkpoint
         self._constraints: str | None = self._run(_DEFERRED_CONSTRAINTS).fetchall()[0][0]
 
     def is_at_depth(self, blocks: int) -> bool:
@@ -272,14 +274,14 @@ def _autocommit_at(depth: int, using: str | None) -> _Autocommit | None:
     return autocommit if autocommit and autocommit.is_at_depth(depth) else None
 
 
-def _savepoints_at(depth: int, using: str | None) -> Savepoints | None:
-    savepoints: Savepoints | None = getattr(transaction.get_connection(using), _SAVEPOINTS, None)
-    return savepoints if savepoints and savepoints.is_at_depth(depth) else None
+def _manual_at(depth: int, using: str | None) -> ManualTransactions | None:
+    manual: ManualTransactions | None = getattr(transaction.get_connection(using), _MANUAL, None)
+    return manual if manual and manual.is_at_depth(depth) else None
 
 
-def _committer_of_block(using: str | None) -> _Autocommit | Savepoints | None:
+def _committer_of_block(using: str | None) -> _Autocommit | ManualTransactions | None:
     """Return the stand-in for the commit, if the block that is ending would commit without the guard."""
-    return _autocommit_at(1, using) or _savepoints_at(1, using)
+    return _autocommit_at(1, using) or _manual_at(1, using)
 
 
 @functools.cache
@@ -311,22 +313,22 @@ def _wrap_atomic() -> None:
             return plain_exit(block, kind, error, traceback)
 
         # Only a durable block is an explicit commit, or most views with two saves could be half applied.
-        savepoints = _savepoints_at(1, block.using) if vars(block)["durable"] else None
+        manual = _manual_at(1, block.using) if vars(block)["durable"] else None
         try:
             committer.commit_block()
-            is_real = bool(savepoints and savepoints.prepare_commit())
+            is_real = bool(manual and manual.prepare_commit())
         except Exception as failure:
             plain_exit(block, type(failure), failure, None)
             raise
         plain_exit(block, None, None, None)
-        if savepoints and is_real:
-            savepoints.commit_prepared()
+        if manual and is_real:
+            manual.commit_prepared()
 
     def flag_for_rollback(using: str | None = None) -> AbstractContextManager[None]:
         if _autocommit_at(0, using):
             return nullcontext()
-        savepoints = _savepoints_at(0, using)
-        return savepoints.flagging_for_rollback(plain_flag(using)) if savepoints else plain_flag(using)
+        manual = _manual_at(0, using)
+        return manual.flagging_for_rollback(plain_flag(using)) if manual else plain_flag(using)
 
     for target, name, wrapper in (
         (transaction.Atomic, "__enter__", enter_block),
