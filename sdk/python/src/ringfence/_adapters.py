@@ -105,6 +105,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     With httpx and httpx2, this needs a transport that supports the `trace` extension, as their own HTTP
     transports do. With any other transport, leave `follow_redirects` off.
 
+    With requests, both `auth=` classes wrap `request`, `prepare_request` and `send` of `requests.Session`, to
+    learn when a send has failed.
+
     The client cannot tell tasks apart if they build on one read and make each call in a new task, as an MCP
     client does, or if the work items of a pool share a thread. Use `retry_on_conflict` there, or give each
     task its own `rereads`.

@@ -19,7 +19,7 @@ from .._lease.lease import RETRY_S
 from .._lease.step_context import refuse, refuse_unnamed, unnamed
 from .._request.bodies import is_repeatable
 from .._request.evidence import evidence_in
-from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
+from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of
 from .._request.header_budget import fit_headers
 from .._request.mcp_client import is_mcp
 from .._request.redirects import trace_of
@@ -33,6 +33,7 @@ from .._request.responses import (
     is_replay,
     is_success,
 )
+from .._request.session_calls import watch_send
 from .._request.verdict import is_lost_status
 from .._transport.operations import find
 from .._transport.session import key_header, new_key

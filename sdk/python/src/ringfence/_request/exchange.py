@@ -1,16 +1,12 @@
 """Follows one request through httpx or requests, to report to `WriteKeys` whether its response arrived."""
 
 import re
-import sys
-import threading
-import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
 from .._common.dual import block
-from .._common.green import has_green_threads
 from .._keys.route import RoutingNames, header_text, headers_of
 from .._keys.write_keys import Identity, KeyState, Write, WriteKeys
 from .._lease.evidence import Writes, count_write
@@ -32,6 +28,7 @@ from .responses import (
     is_gateway_read,
     is_success,
 )
+from .session_calls import is_in_session, watch_send, watch_sessions
 from .verdict import verdict_of
 
 KEY = "Idempotency-Key"
@@ -241,6 +238,7 @@ class Exchange:
 
     def follow_prepared(self, request: Any) -> None:
         """Add the key to a request of requests. `settle_prepared` must be its last response hook."""
+        watch_sessions()
         try:
             block(self.start(request))
         except BaseException:
@@ -248,7 +246,7 @@ class Exchange:
             raise
         finally:
             # A retry that fails before it is sent, as in a TLS handshake, must leave its key to the next one.
-            if self._write and self._write.is_retry:
+            if self._write and self._write.is_retry and is_in_session():
                 self._write.is_lost = watch_send()
         self._observe(request)
 
@@ -311,22 +309,6 @@ class _ObservedHeader(str):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return str, (str(self),)
-
-
-def watch_send() -> Callable[[], bool]:
-    """Return a function that reports whether the `Session.send` that is now executing has ended."""
-    thread = threading.get_ident()
-    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
-    sends = {frame for frame in frames if frame.f_globals.get("__name__") == "requests.sessions"}
-
-    def has_ended() -> bool:
-        if thread == threading.get_ident():
-            return True
-        if not (top := sys._current_frames().get(thread)):
-            return not has_green_threads()
-        return sends.isdisjoint(frame for frame, _ in traceback.walk_stack(top))
-
-    return lambda: bool(sends) and has_ended()
 
 
 def _observed_header(prepared: Any) -> str:
