@@ -1,7 +1,8 @@
-"""The imports between the SDK's folders point one way. See ARCHITECTURE.md."""
+"""The imports between the SDK's folders and files point one way. See ARCHITECTURE.md."""
 
 import ast
 from collections.abc import Iterator
+from graphlib import TopologicalSorter
 from importlib.util import resolve_name
 from pathlib import Path
 
@@ -75,6 +76,15 @@ def test_no_module_imports_from_a_higher_layer():
     files = sorted(SOURCE.rglob("*.py"))
     assert files
     assert [found for file in files for found in upward_imports(name_of(file), file.read_text())] == []
+
+
+def test_no_files_import_each_other():
+    files = {name_of(file): file for file in SOURCE.rglob("*.py")}
+    graph = TopologicalSorter[str]()
+    for module, file in files.items():
+        names = imports(ast.parse(file.read_text()), module.rpartition(".")[0])
+        graph.add(module, *(name if name in files else name.rpartition(".")[0] for name in names))
+    graph.prepare()  # This raises an error that lists the files of a cycle.
 
 
 def test_every_folder_has_a_layer():

@@ -30,7 +30,7 @@ from ._common.messages import (
 from ._common.rejection import Json, Rejection
 from ._database.coroutines import run_blocking
 from ._database.drivers import is_scoped_session, outage_response
-from ._database.loans import lender_of, require_database, source_of
+from ._database.lenders import lender_of, require_database, source_of
 from ._database.request_state import tracking_request
 from ._database.tags import in_request, request_tag
 from ._flask.restful import represent

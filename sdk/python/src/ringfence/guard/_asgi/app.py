@@ -36,7 +36,7 @@ from .._common.messages import (
 from .._common.rejection import Json, Rejection
 from .._database.coroutines import resolved
 from .._database.drivers import outage_response
-from .._database.loans import lender_of
+from .._database.lenders import lender_of
 from .._database.request_state import tracking_request
 from .._database.tags import RequestTag, in_request
 from .._guard import Guard

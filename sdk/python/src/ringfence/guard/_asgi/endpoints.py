@@ -17,7 +17,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ...errors import ConfigurationError
 from .._common.messages import Request, Response, problem_response
 from .._common.rejection import Rejection
-from .._database.loans import current_loan, lender_of, require_database, source_of
+from .._database.lenders import lender_of, require_database, source_of
+from .._database.loans import current_loan
 from .._database.tags import request_tag, tagging_tasks
 from .._guard import Guard
 from .._route.operations import Operations

@@ -7,7 +7,6 @@ and only until the handler ends. Any other gets an ordinary connection, whose st
 
 import asyncio
 import inspect
-import sys
 import threading
 from abc import ABC, abstractmethod
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
@@ -17,8 +16,6 @@ from typing import Any
 import anyio
 
 from ..._common.log import guard_log as log
-from ...errors import ConfigurationError
-from .drivers import is_scoped_session
 
 # Half of the time for which a write's transaction may be idle by default.
 _MAX_WAIT_S = 5
@@ -90,44 +87,6 @@ class Lender:
     def lend(self, connection: Any) -> AbstractAsyncContextManager[object]:
         """Return a context manager within which the handler gets that connection."""
         return nullcontext()
-
-
-def require_database(database: object) -> None:
-    is_factory = hasattr(database, "class_")  # A `sessionmaker`.
-    if is_factory or not (callable(database) or type(lender_of(database)) is not Lender):
-        raise ConfigurationError(
-            f"`database` is a {type(database).__name__}; pass the handlers' SQLAlchemy engine or psycopg "
-            "pool, or a function that returns it or the request's own session"
-        )
-
-
-def source_of(database: Any, *request: object) -> object:
-    """Return the engine, pool, connection or session that an endpoint's `database` stands for."""
-    if not callable(database):
-        return database
-    arguments = () if is_scoped_session(database) else request
-    if (source := database(*arguments)) is not database(*arguments):
-        raise ConfigurationError(
-            "`database` returns a new object each time, which the handler cannot write through; "
-            "return its engine or pool, or the session that it uses during this request"
-        )
-    return source
-
-
-def lender_of(source: object) -> Lender:
-    # Both libraries are optional. If an object is from there, its module has been imported.
-    engine = getattr(source, "sync_engine", source)
-    if (sqlalchemy := sys.modules.get("sqlalchemy")) and isinstance(engine, sqlalchemy.Engine):
-        from .sqlalchemy_loans import EngineLender
-
-        return EngineLender(source)
-
-    pools = sys.modules.get("psycopg_pool")
-    if pools and isinstance(source, pools.ConnectionPool | pools.AsyncConnectionPool):
-        from .psycopg_loans import PoolLender
-
-        return PoolLender(source)
-    return Lender(source)
 
 
 def _current_task() -> asyncio.Task[Any] | None:

@@ -1,5 +1,6 @@
 """What the guard keeps during a whole request, because dependencies and middleware also use its sessions."""
 
+import functools
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -28,6 +29,23 @@ def current_request() -> RequestState | None:
     return state if state and not state.has_ended else None
 
 
+@functools.cache
+def _track_sessions() -> None:
+    from sqlalchemy import event
+    from sqlalchemy.orm import Session
+
+    def note(session: Session, _transaction: object) -> None:
+        if request := current_request():
+            request.sessions.add(session)
+
+    def note_commit(session: Session) -> None:
+        if (request := current_request()) and not session.in_nested_transaction():
+            request.committed_sessions.add(session)
+
+    event.listen(Session, "after_transaction_create", note)
+    event.listen(Session, "after_commit", note_commit)
+
+
 @contextmanager
 def tracking_request(has_grant: bool) -> Iterator[None]:
     """Enter this as early in a request as possible. An inner block joins the outer one."""
@@ -36,9 +54,7 @@ def tracking_request(has_grant: bool) -> Iterator[None]:
         return
 
     if "sqlalchemy.orm" in sys.modules:
-        from .sqlalchemy_sessions import track_sessions
-
-        track_sessions()
+        _track_sessions()
 
     state = RequestState(has_grant)
     _STATE.set(state)

@@ -4,12 +4,11 @@ Such a change sends no statement while the handler runs, so no tag can stop it. 
 reveal it, but could also fail for a harmless row, such as a log entry that refers to an uncommitted one.
 """
 
-import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
 
-from sqlalchemy import Table, event, inspect
+from sqlalchemy import Table, inspect
 from sqlalchemy.orm import RelationshipDirection, Session
 from sqlalchemy.util import greenlet_spawn
 
@@ -35,20 +34,6 @@ class _Change(NamedTuple):
     tables: Iterable[Any]
     values: object
     """Keeps the objects alive whose IDs identify the change."""
-
-
-@functools.cache
-def track_sessions() -> None:
-    def note(session: Session, _transaction: object) -> None:
-        if request := current_request():
-            request.sessions.add(session)
-
-    def note_commit(session: Session) -> None:
-        if (request := current_request()) and not session.in_nested_transaction():
-            request.committed_sessions.add(session)
-
-    event.listen(Session, "after_transaction_create", note)
-    event.listen(Session, "after_commit", note_commit)
 
 
 @asynccontextmanager
