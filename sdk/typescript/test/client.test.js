@@ -1,15 +1,11 @@
 // One process runs these suites in order, so that they share a cluster.
 import "./client/api.js";
-import "./client/transport.js";
 import "./client/multiplexing.js";
 import "./client/replays.js";
-import "./client/leases.js";
-import "./client/waiting.js";
 import "./client/once.js";
 import "./client/once-values.js";
 import "./client/once-recovery.js";
 import "./client/once-interrupts.js";
-import "./client/freeze.js";
 import "./client/fetch.js";
 import "./client/retries.js";
 import "./client/uploads.js";

@@ -1,13 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import type { Client } from "../client.js";
-import {
-  AssignmentError,
-  ForeignAssignment,
-  hasCode,
-  LeaseLost,
-  STOP_ATTEMPT,
-} from "../common/errors.js";
+import { AssignmentError, ForeignAssignment, hasCode, LeaseLost, STOP_ATTEMPT } from "../common/errors.js";
 import { type PooledScopes, rejectUnknown, writeSetFields } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import type { RunInfo } from "../common/types.js";

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { Client, guardFetch } from "ringfence";
+import { SHORT_MS } from "../support/wait.js";
 
 const client = new Client();
 const hold = (scope, ttlMs, work) => client.run("agent", (run) => run.lease(scope, { ttlMs }, work));
@@ -14,15 +15,15 @@ const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 
 
 const scenarios = {
   paused: ({ scope }) =>
-    hold(scope, 3000, async (lease) => {
+    hold(scope, SHORT_MS, async (lease) => {
       console.log("grant", lease.grant);
       await sleep(600_000, undefined, { signal: lease.signal });
     }),
 
   blocked: ({ scope }) =>
-    hold(scope, 3000, (lease) => {
+    hold(scope, SHORT_MS, (lease) => {
       console.log("held");
-      block(3000);
+      block(SHORT_MS);
       lease.headers();
       console.log("wrote");
     }),
@@ -73,7 +74,7 @@ const scenarios = {
 
   crashing: ({ options, command, url, request, at }) =>
     client.once(
-      { ...options, ttlMs: 3000, onApproval: at === "approval" ? crash : undefined },
+      { ...options, ttlMs: 600_000, onApproval: at === "approval" ? crash : undefined },
       async (_, attempt) => {
         if (at === "start") crash();
         const response = await guardFetch(attempt)(url, request);

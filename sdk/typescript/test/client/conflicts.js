@@ -115,7 +115,7 @@ describe("retryOnConflict", () => {
       assert.deepEqual(distinct(sent(name)), Array(6).fill(0));
   });
 
-  it("keeps the key of a lost write for its later tries, because a late copy can still arrive", async (t) => {
+  it("keeps the key of a lost write for its later tries, because a late send can still arrive", async (t) => {
     const { lease, edit, sent } = await setUp(
       t,
       read("A1"),

@@ -71,7 +71,7 @@ describe("a function for `read`", () => {
 
     const [warn, queued] = [t.mock.method(process, "emitWarning", () => {}), AsyncResource.bind(mutate)];
     await lease.retryOnConflict(queued);
-    assert.match(String(warn.mock.calls[0].arguments[0]), /has made no request/);
+    assert.match(warn.mock.calls.map((call) => call.arguments[0]).join("\n"), /has made no request/);
   });
 
   it("gives one task one writer ID, however often it queries", async (t) => {

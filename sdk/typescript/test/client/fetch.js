@@ -145,7 +145,7 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
 
   it("lets a transparent upstream recognize a retry without a key", async (t) => {
     const [run, scope] = [await newRun(t), newScope()];
-    const send = gatewayFetch(run, { url, addKey: false });
+    const send = gatewayFetch(run, { url, addKey: false, waitMs: 60_000 });
     const create = async () => (await send(`/plain/${scope}/lost`, json("POST", {}))).json();
     const [first, retry] = [await create(), await create()];
     assert.deepEqual([retry.error, retry.operation], ["outcome_unknown", first.operation]);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { describe, it, mock } from "node:test";
 import { Frozen } from "ringfence";
-import { until } from "../support/wait.js";
+import { SHORT_MS, until } from "../support/wait.js";
 import { approve, approver, client, collect, newRun, newScope, queued, slotOn } from "./fixture.js";
 
 const setFreeze = (frozen, scope) =>
@@ -17,12 +17,12 @@ function freezeOf(lease) {
   }
 }
 
-describe("a freeze", () => {
+describe("a freeze", { concurrency: true, timeout: 300_000 }, () => {
   for (const grant of [true, false])
     it(`makes check() throw until it has ended, with grant: ${grant}`, async (t) => {
       const [scope, run] = [newScope(), await newRun(t)];
-      const lease = await run.lease(scope, { ttlMs: 3000, grant });
-      const other = await run.lease(newScope(), { ttlMs: 3000 });
+      const lease = await run.lease(scope, { ttlMs: SHORT_MS, grant });
+      const other = await run.lease(newScope(), { ttlMs: SHORT_MS });
       await setFreeze(true, scope);
       await until("a renewal shows the freeze", () => freezeOf(lease) === "drill");
       other.check();
@@ -39,7 +39,7 @@ describe("a freeze", () => {
 
     await client.take(
       await client.assignJob(randomUUID(), `${scope}/early`),
-      { ttlMs: 3000 },
+      { ttlMs: SHORT_MS },
       async (job) => {
         await setFreeze(true, scope);
         const calls = [
@@ -75,9 +75,9 @@ describe("a freeze", () => {
   it("keeps a run that waits in `once` beyond its lifetime", async () => {
     const options = slotOn();
     await setFreeze(true, options.resource);
-    const run = await client.run("waits", { lifetimeMs: 3000 });
+    const run = await client.run("waits", { lifetimeMs: SHORT_MS });
     const called = run.once(options, () => "done")();
-    const later = await client.run("idle", { lifetimeMs: 4000 });
+    const later = await client.run("idle", { lifetimeMs: SHORT_MS + 1000 });
     await until("a later run has expired", async () => (await client.getRun(later.id)).state === "expired");
 
     await setFreeze(false, options.resource);
@@ -88,7 +88,7 @@ describe("a freeze", () => {
   it("keeps a job and a run-once function in the queue beyond their waits", async (t) => {
     const [scope, work] = [newScope(), mock.fn()];
     const first = await (await newRun(t)).lease(scope);
-    const called = client.once({ ...slotOn(scope), waitMs: 2000 }, work)();
+    const called = client.once({ ...slotOn(scope), waitMs: SHORT_MS }, work)();
     await queued(scope, 1);
     await setFreeze(true, scope);
     const assigned = client.assignJob(randomUUID(), scope, { waitMs: 1000 });
@@ -97,7 +97,7 @@ describe("a freeze", () => {
     // The function gets the lease, but does not start. The job's client would give up 2 s after its wait.
     await first.release();
     await until("the job has waited for long", async () =>
-      (await collect(client.leases({ scope, state: "waiting" }))).some((lease) => lease.waited_ms > 3500),
+      (await collect(client.leases({ scope, state: "waiting" }))).some((lease) => lease.waited_ms > SHORT_MS),
     );
     assert.equal(work.mock.callCount(), 0);
 

@@ -1,22 +1,9 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { before, describe, it, mock } from "node:test";
-import {
-  AssignmentError,
-  AssignmentFinished,
-  ForeignAssignment,
-} from "ringfence";
+import { AssignmentError, AssignmentFinished, ForeignAssignment } from "ringfence";
 import { FailedTakes } from "../../dist/job/cancel.js";
-import {
-  assertFree,
-  client,
-  cluster,
-  newRun,
-  newScope,
-  queued,
-  slotOn,
-  throughProxy,
-} from "./fixture.js";
+import { assertFree, client, cluster, newRun, newScope, queued, slotOn, throughProxy } from "./fixture.js";
 
 async function assigned(options) {
   const [job, scope] = [randomUUID(), newScope()];

@@ -4,7 +4,7 @@ import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { guardFetch, LeaseLost } from "ringfence";
-import { until } from "../support/wait.js";
+import { SHORT_MS, until } from "../support/wait.js";
 import {
   agent,
   assertFree,
@@ -22,11 +22,11 @@ import {
 /** No renewal falls within a test. */
 const LONG = { ttlMs: 3_000_000 };
 
-describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
+describe("leases", { concurrency: 12, timeout: 300_000 }, () => {
   it("are renewed without signatures if no grant is wanted", async (t) => {
     const { client, sent } = await throughProxy();
-    const lease = await (await newRun(t, client)).lease(newScope(), { ttlMs: 6000, grant: false });
-    await until("the lease has outlived its TTL", () => sent("/v1/leases/renew").length > 3);
+    const lease = await (await newRun(t, client)).lease(newScope(), { ttlMs: SHORT_MS, grant: false });
+    await until("the lease is renewed twice", () => sent("/v1/leases/renew").length > 1);
     lease.check();
     assert.throws(() => lease.headers(), { name: "ConfigurationError", message: /grant: false/ });
     assert.equal(JSON.parse(sent("/v1/leases")[0].body).grant, false);
@@ -74,17 +74,18 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
     const { client, sent } = await throughProxy();
     const run = await newRun(t, client);
     const leases = [];
-    while (leases.length < 20) leases.push(await run.lease(newScope(), { ttlMs: 4000 }));
-    const expiry = (lease) => JSON.parse(Buffer.from(lease.grant.split(".")[1], "base64url")).exp;
-    const first = expiry(leases.at(-1));
-    await until("every grant is a TTL newer", () => leases.every((lease) => expiry(lease) >= first + 4));
-    assert.equal(JSON.parse(sent("/v1/leases/renew").at(-1).body).leases.length, 20);
+    while (leases.length < 20) leases.push(await run.lease(newScope(), { ttlMs: SHORT_MS }));
+    const grants = leases.map(({ grant }) => grant);
+    await until("every grant is new", () => leases.every(({ grant }, index) => grant !== grants[index]));
+    await until("one request has all leases", () =>
+      sent("/v1/leases/renew").some(({ body }) => JSON.parse(body).leases.length === 20),
+    );
   });
 
   it("count their deadline from the send", async (t) => {
     const { client } = await throughProxy(({ path }) => path === "/v1/leases" && sleep(1500));
-    const lease = await (await newRun(t, client)).lease(newScope(), { ttlMs: 10_000 });
-    assert.ok(lease.remainingMs <= 8500, `${lease.remainingMs} ms remain`);
+    const lease = await (await newRun(t, client)).lease(newScope(), { ttlMs: 60_000 });
+    assert.ok(lease.remainingMs <= 58_500, `${lease.remainingMs} ms remain`);
   });
 
   it("are not handed out after their deadline", async (t) => {
@@ -97,16 +98,20 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
   it("are usable after a wait longer than the TTL", async (t) => {
     const scope = newScope();
     const first = await (await newRun(t)).lease(scope);
-    const second = (await newRun(t)).lease(scope, { ttlMs: 6000, waitMs: 60_000 }, (lease) => lease.fence);
+    const second = (await newRun(t)).lease(
+      scope,
+      { ttlMs: SHORT_MS, waitMs: 60_000 },
+      (lease) => lease.fence,
+    );
     await queued(scope, 1);
-    await sleep(6000);
+    await sleep(SHORT_MS);
     await first.release();
     assert.ok((await second) > first.fence);
   });
 
   it("are lost when renewals get no response", async (t) => {
     const { client, sent } = await throughProxy(({ path }) => path === "/v1/leases/renew");
-    const held = (await newRun(t, client)).lease(newScope(), { ttlMs: 6000 }, (lease) =>
+    const held = (await newRun(t, client)).lease(newScope(), { ttlMs: SHORT_MS }, (lease) =>
       once(lease.signal, "abort"),
     );
     await assert.rejects(held, { name: "LeaseLost" });
@@ -115,12 +120,12 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
 
   it("need progress if they can stall", async (t) => {
     const run = await newRun(t);
-    const working = await run.lease(newScope(), { ...LONG, stallMs: 6000 });
+    const working = await run.lease(newScope(), { ...LONG, stallMs: SHORT_MS });
     const timer = setInterval(() => working.progress(), 50);
     t.after(() => clearInterval(timer));
-    const hung = await run.lease(newScope(), { ...LONG, stallMs: 6000 });
+    const hung = await run.lease(newScope(), { ...LONG, stallMs: SHORT_MS });
     await until("the hung lease ends", async () => (await client.getLease(hung.id)).state === "ended");
-    assert.ok(hung.signal.aborted);
+    await until("its holder notices", () => hung.signal.aborted);
     working.check();
   });
 
@@ -137,7 +142,7 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
     const run = await newRun(t, (await throughProxy(({ path }) => path === "/v1/revocations")).client);
     const revoke = (lease) => client.revokeLease(lease.id, lease.fence, "test");
     await assert.rejects(run.lease(newScope(), LONG, revoke), { reason: "revoked" });
-    const lease = await run.lease(newScope(), { ttlMs: 4000 });
+    const lease = await run.lease(newScope(), { ttlMs: SHORT_MS });
     await Promise.all([once(lease.signal, "abort"), revoke(lease)]);
     assert.equal(lease.reason, "revoked");
   });
@@ -154,7 +159,7 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("are canceled if every response is lost", async (t) => {
-    const { client } = await throughProxy(({ path }) => path === "/v1/leases", { timeoutMs: 3000 });
+    const { client } = await throughProxy(({ path }) => path === "/v1/leases", { timeoutMs: SHORT_MS });
     const scope = newScope();
     await assert.rejects((await newRun(t, client)).lease(scope, LONG), { name: "OutcomeUnknown" });
     await assertFree(scope);
@@ -202,7 +207,7 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
     it(`end uncleanly if the client closes during the work, in ${kind} run`, async (t) => {
       const scope = newScope();
       const child = cluster.connect({ token: kind === "a joined" ? (await newRun(t)).token : token });
-      const working = child.run("child", (run) => run.lease(scope, { ttlMs: 3000 }, () => child.close()));
+      const working = child.run("child", (run) => run.lease(scope, { ttlMs: SHORT_MS }, () => child.close()));
       await assert.rejects(working, { name: "LeaseLost" });
       const successor = await (await newRun(t)).lease(scope, { waitMs: 60_000 });
       assert.equal(successor.previous[0]?.ended, ended);

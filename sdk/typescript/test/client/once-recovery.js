@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createHash, randomUUID } from "node:crypto";
 import { before, describe, it, mock } from "node:test";
 import { NoEffect } from "ringfence";
-import { until } from "../support/wait.js";
+import { SHORT_MS, until } from "../support/wait.js";
 import {
   agent,
   approve,
@@ -65,7 +65,7 @@ describe("an attempt without effect", { concurrency: 4, timeout: 120_000 }, () =
 
   it("keeps its slot if every response to the start is lost", async () => {
     const options = slotOn();
-    const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: 4000 });
+    const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: SHORT_MS });
     await assert.rejects(client.once(options, mustNotRun)(), { name: "Unavailable" });
     await assertCallableAgain(options);
   });
@@ -114,7 +114,7 @@ describe("an attempt without effect", { concurrency: 4, timeout: 120_000 }, () =
   it("is not replaced while it waits for its lease", async (t) => {
     const options = slotOn();
     const blocker = await (await newRun(t)).lease(options.resource);
-    const pay = client.once({ ...options, waitMs: 20_000 }, (amount) => amount);
+    const pay = client.once({ ...options, waitMs: 60_000 }, (amount) => amount);
     const first = pay(5);
     await queued(options.resource, 1);
     const impatient = client.once({ ...options, waitMs: 0 }, mustNotRun);
@@ -181,7 +181,7 @@ describe("a run-once slot", { concurrency: 4, timeout: 120_000 }, () => {
 
 describe("a nested run-once call", { concurrency: 4, timeout: 120_000 }, () => {
   const inner = (owner, resource) =>
-    owner.once({ ...slotOn(resource, "notify"), waitMs: 20_000 }, () => "done")();
+    owner.once({ ...slotOn(resource, "notify"), waitMs: 60_000 }, () => "done")();
 
   for (const [name, ownerOf] of Object.entries({ client: () => client, run: newRun }))
     it(`of a ${name} does not wait for its own caller`, async (t) => {
@@ -213,7 +213,7 @@ describe("a nested run-once call", { concurrency: 4, timeout: 120_000 }, () => {
 describe("a business key", { concurrency: 4, timeout: 120_000 }, () => {
   let rival;
   before(async () => (rival = cluster.connect({ token: await cluster.token("orchestrator", "rival") })));
-  const shared = (action) => ({ ...slotOn(newScope(), action), businessKey: "alert-7", ttlMs: 6000 });
+  const shared = (action) => ({ ...slotOn(newScope(), action), businessKey: "alert-7", ttlMs: SHORT_MS });
   const abandon = (owner, { resource, action, businessKey }) =>
     owner.createOperation(randomUUID(), { resource, action, command: "bob", business_key: businessKey });
 
@@ -228,7 +228,7 @@ describe("a business key", { concurrency: 4, timeout: 120_000 }, () => {
   it("is taken from another principal that has abandoned it, who then gets the result", async () => {
     const options = shared();
     await assert.rejects(rival.once(options, declined)("bob"), NoEffect);
-    assert.equal(await client.once({ ...options, waitMs: 20_000 }, () => "done")("bob"), "done");
+    assert.equal(await client.once({ ...options, waitMs: 60_000 }, () => "done")("bob"), "done");
     assert.deepEqual(await states(options), ["canceled", "succeeded"]);
     assert.equal(await rival.once(options, mustNotRun)("bob"), "done");
   });

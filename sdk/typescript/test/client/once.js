@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it, mock } from "node:test";
 import { Failed, guardFetch, NoEffect } from "ringfence";
+import { until } from "../support/wait.js";
 import {
   agent,
   approve,
@@ -43,9 +44,13 @@ async function approvedWrite() {
   };
 }
 
-async function crash(t, call, at) {
+/** Ends the lease of the crashed process after `meanwhile`, because a short TTL could expire before the crash. */
+async function crash(t, call, at, meanwhile) {
   const child = agent(t, "crashing", { ...call, at });
   assert.deepEqual(await child.exited, [null, "SIGKILL"], child.output);
+  const { holders } = await client.getResource(call.options.resource);
+  await meanwhile?.();
+  for (const { lease, fence } of holders) await client.revokeLease(lease, fence, "crashed");
 }
 
 describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
@@ -187,8 +192,14 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("does not run again after a crash before the report", async (t) => {
-    const call = plainWrite();
-    await crash(t, call, "report");
-    await assert.rejects(client.once(call.options, mustNotRun)(), { name: "OutcomeUnknown" });
+    const [call, { client: next, sent }] = [plainWrite(), await throughProxy()];
+    let again;
+    await crash(t, call, "report", () => {
+      again = next
+        .once(call.options, mustNotRun)()
+        .catch((error) => error);
+      return until("the next call has claimed the slot", () => sent("/v1/operations").length > 0);
+    });
+    assert.equal((await again).name, "OutcomeUnknown");
   });
 });

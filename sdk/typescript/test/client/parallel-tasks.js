@@ -18,7 +18,7 @@ const newLease = () => ({ headers: () => ({}) });
  * and `@step` can follow. `REPLAY` starts the next attempt, which replays all steps.
  */
 function newWriters(script) {
-  let copies = new RunOrder();
+  let order = new RunOrder();
   const [open, steps, shared] = [[], new Map(), []];
   for (const event of script.split(", ")) {
     const [, kind, staysOpen, path = "/doc/1", name] = /^(\w+)(\+)?(?: (\/\S*))?(?: @(\w+))?$/.exec(event);
@@ -30,14 +30,14 @@ function newWriters(script) {
     ];
 
     if (kind === "GET" || kind === "LIST") {
-      copies.noteRead(url, kind === "GET" ? resource : "", undefined, copies.tick(), step);
+      order.noteRead(url, kind === "GET" ? resource : "", undefined, order.tick(), step);
     } else if (kind === "END") {
       open.shift()();
     } else if (kind === "REPLAY") {
-      copies = new RunOrder();
-      for (const { events } of steps.values()) for (const each of events) copies.replay(each);
+      order = new RunOrder();
+      for (const { events } of steps.values()) for (const each of events) order.replay(each);
     } else {
-      const write = copies.beginWrite(url, kind, 1, step);
+      const write = order.beginWrite(url, kind, 1, step);
       shared.push(write.isShared);
       open.push(() => write.end(path === "/docs" ? "doc/9" : resource));
       if (!staysOpen) open.pop()();
@@ -65,8 +65,8 @@ describe("the tasks of a run", () => {
       "LIST /docs, LIST /docs, POST+ /docs, LIST /docs, POST+ /docs, END, END, POST /docs",
       [],
     ],
-    ["two copies, for the rest of the run", "GET, GET, PUT, PUT, GET, PUT", [2, 3]],
-    ["two copies that are not direct", "LIST, LIST, PUT, PUT", [2]],
+    ["two reads, for the rest of the run", "GET, GET, PUT, PUT, GET, PUT", [2, 3]],
+    ["two reads that are not direct", "LIST, LIST, PUT, PUT", [2]],
     ["a read during a write", "GET, PUT+, GET, END, PUT", [2]],
     ["a write during a write", "GET, PUT+, PUT, END, PUT", [2, 3]],
     ["edits below the URL", "GET, GET, PUT, POST /doc/1/edit", [2]],
@@ -99,9 +99,9 @@ describe("the tasks of a run", () => {
     };
     const [send, url] = [guardFetch(newLease(), { fetch }), "http://shop.test/doc/1"];
     const read = async () => (await send(url)).json();
-    const save = async (copy) => (await send(url, { method: "PUT", body: JSON.stringify(copy) })).ok;
-    async function append(word, copy) {
-      for (let tries = 0; !(await save([...(copy ?? (await read())), word])); tries++, copy = undefined)
+    const save = async (base) => (await send(url, { method: "PUT", body: JSON.stringify(base) })).ok;
+    async function append(word, base) {
+      for (let tries = 0; !(await save([...(base ?? (await read())), word])); tries++, base = undefined)
         assert.ok(tries < 4, `${word} is stuck`);
     }
     return { words, read, save, append };
@@ -135,7 +135,7 @@ describe("the tasks of a run", () => {
     assert.ok((await write("PUT", "/doc/2")).ok);
   });
 
-  it("tells a second save of one copy from that of a task which has read since", async () => {
+  it("tells a second save of one read from that of a task which has read since", async () => {
     async function keepsWriter(work) {
       const kept = [];
       const fetch = async (_, { method, headers }) => {

@@ -35,7 +35,8 @@ describe("a replay", { timeout: 120_000 }, () => {
     assert.equal((await admin.request("POST", "/v1/tokens", options)).secret, null);
 
     assert.deepEqual(await idsOf(options.body), [id]);
-    assert.match(mock.calls[0].arguments[1].detail, /revoke the token and create another/);
+    const details = mock.calls.map((call) => call.arguments[1]?.detail);
+    assert.match(details.join("\n"), /revoke the token and create another/);
   });
 
   it("that never has the secret leaves no token", async () => {

@@ -87,7 +87,7 @@ describe("a client's jobs", () => {
     const next = await stream(1);
     publish(next, []);
     await lost(second);
-    await until("the stream is closed", () => next.destroyed, 20_000);
+    await until("the stream is closed", () => next.destroyed, 30_000);
   });
 
   for (const later of [0, 1024]) {

@@ -4,9 +4,10 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import { join } from "node:path";
-import { describe, it } from "node:test";
+import { before, describe, it } from "node:test";
 import { Process } from "../support/process.js";
 import { serve } from "../support/servers.js";
+import { SHORT_MS } from "../support/wait.js";
 import { cluster, keep, token } from "./fixture.js";
 
 const problem = (status, error, fields) => (_, response) =>
@@ -24,6 +25,9 @@ async function clientOf(...responders) {
 }
 
 describe("transport", { concurrency: true, timeout: 120_000 }, () => {
+  // This blocks the event loop, so it must not run beside a test with a timeout.
+  before(() => cluster.cli("cluster", "certs", "--dir", "certs", "--name", "test", "--node", "1=127.0.0.1"));
+
   it("leaves the application's own fetch as it is", async () => {
     const { url } = await keep(serve(text(201, "")));
     const script = `require("ringfence");
@@ -36,7 +40,7 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
 
   it("reports a timeout as unknown only for a write", async () => {
     const client = await clientOf(silence);
-    await assert.rejects(client.request("POST", "/v1/runs", { key: "k", timeoutMs: 3000 }), {
+    await assert.rejects(client.request("POST", "/v1/runs", { key: "k", timeoutMs: SHORT_MS }), {
       name: "OutcomeUnknown",
       key: "k",
     });
@@ -62,7 +66,7 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
     assert.deepEqual(failures, []);
   });
 
-  it("keeps the doubt about an earlier attempt", async () => {
+  it("keeps the doubt about an earlier send", async () => {
     for (const applied of ["no", "unknown"]) {
       const client = await clientOf(problem(503, "no_leader", { applied }), problem(403, "forbidden"));
       await assert.rejects(client.run("test"), { code: "forbidden", inDoubt: applied === "unknown" });
@@ -90,18 +94,18 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
   });
 
   it("leaves a stream only if its node has promised heartbeats and stops sending them", async () => {
-    const promise = { "Ringfence-Idle-Timeout-Ms": "1000" };
+    const promise = { "Ringfence-Idle-Timeout-Ms": String(SHORT_MS) };
     const firstEvents = async (headers, beats) => {
       const slow = (request, response) => {
         response.writeHead(200, { "Content-Type": "text/event-stream", ...headers }).flushHeaders();
         const beat = () => beats && request.headers["ringfence-heartbeats"] && response.write(":\n\n");
         const timers = [setInterval(beat, 50)];
         if (beats || !headers)
-          timers.push(setTimeout(() => response.write('id: r1\ndata: ["first"]\n\n'), 1500));
+          timers.push(setTimeout(() => response.write('id: r1\ndata: ["first"]\n\n'), SHORT_MS + 1000));
         response.on("close", () => timers.forEach(clearTimeout));
       };
       const client = await clientOf(slow, events('id: r1\ndata: ["second"]\n\n'));
-      for await (const batch of client.fences({ signal: AbortSignal.timeout(20_000) })) return batch.events;
+      for await (const batch of client.fences()) return batch.events;
     };
     const cases = [firstEvents(promise, false), firstEvents(promise, true), firstEvents(undefined, false)];
     assert.deepEqual(await Promise.all(cases), [["second"], ["first"], ["first"]]);
@@ -126,7 +130,7 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
 
   it("rejects a request that it cannot send faithfully", async () => {
     const { url, requests } = await keep(serve(text(200, "1")));
-    const client = cluster.connect({ url, token: "test", timeoutMs: 10_000 });
+    const client = cluster.connect({ url, token: "test", timeoutMs: 60_000 });
     const invalid = { name: "InvalidRequest", inDoubt: false };
     for (const command of [new URLSearchParams("a=1"), new Blob(["a"]), { f() {} }, new Date(NaN)])
       await assert.rejects(client.createOperation("key", { resource: "a", action: "b", command }), invalid);
@@ -138,7 +142,6 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
   });
 
   it("uses mutual TLS, and rejects an unknown CA", async (t) => {
-    cluster.cli("cluster", "certs", "--dir", "certs", "--name", "test", "--node", "1=127.0.0.1");
     const files = ["ca", "node-1", "node-1-key"].map((name) =>
       join(cluster.directory, "certs", `${name}.pem`),
     );
@@ -149,7 +152,7 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
     t.after(() => server.close());
     const url = `https://127.0.0.1:${server.address().port}`;
     assert.equal(await cluster.connect({ url, caFile, certFile, keyFile }).jwks(), 1);
-    await assert.rejects(cluster.connect({ url, certFile, keyFile, timeoutMs: 2000 }).jwks(), {
+    await assert.rejects(cluster.connect({ url, certFile, keyFile, timeoutMs: SHORT_MS }).jwks(), {
       name: "Unavailable",
       message: /certificate/,
     });

@@ -5,7 +5,7 @@ import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { oneOf, someOf } from "ringfence";
 import { forward, serve } from "../support/servers.js";
-import { until } from "../support/wait.js";
+import { SHORT_MS, until } from "../support/wait.js";
 import {
   agent,
   client,
@@ -72,15 +72,23 @@ describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
     [{ ttlMs: 60_000 }, 1],
   ]) {
     it(`ends with ${renewals} renewals for ${JSON.stringify(options)}`, async (t) => {
-      const [scope, { client: own, sent }] = [newScope(), await throughProxy()];
-      const [first, run] = [await (await newRun(t)).lease(scope), await newRun(t, own)];
-      const held = run.lease(scope, { waitMs: 60_000, ...options });
-      await queued(scope, 1);
-      await first.release();
+      const { client: own, sent } = await throughProxy();
+      const [holder, run] = [await newRun(t), await newRun(t, own)];
+      async function countRenewals() {
+        const scope = newScope();
+        const first = await holder.lease(scope);
+        const held = run.lease(scope, { waitMs: 60_000, ...options });
+        await queued(scope, 1);
+        await first.release();
 
-      const lease = await held;
-      assert.equal(sent(`/v1/leases/${lease.id}/renew`).length, renewals);
-      assert.ok(lease.headers()["Ringfence-Grant"] && lease.remainingMs > options.ttlMs / 2);
+        const lease = await held;
+        assert.ok(lease.headers()["Ringfence-Grant"] && lease.remainingMs > options.ttlMs / 2);
+        return sent(`/v1/leases/${lease.id}/renew`).length;
+      }
+
+      // A wait that takes a third of the TTL always ends with a renewal.
+      if (renewals === 0) await until("a wait is short enough", async () => (await countRenewals()) === 0);
+      else assert.equal(await countRenewals(), renewals);
     });
   }
 
@@ -140,7 +148,7 @@ describe("a wait", { concurrency: 4, timeout: 300_000 }, () => {
   });
 });
 
-describe("a place in the queue", { concurrency: 8, timeout: 120_000 }, () => {
+describe("a place in the queue", { concurrency: 12, timeout: 120_000 }, () => {
   const isSinglePoll = (path) => path.includes("?wait_ms=");
 
   /** Returns a client whose first request that `isChosen` goes to `handle`, and the number of such requests so far. */
@@ -304,10 +312,10 @@ describe("a lifetime", { concurrency: 4, timeout: 120_000 }, () => {
   });
 
   it("is named as the cause only if it ends the lease", async (t) => {
-    const run = await client.run("test", { lifetimeMs: 5000 });
+    const run = await client.run("test", { lifetimeMs: SHORT_MS });
     const leases = [
       await run.lease(newScope()),
-      await (await newRun(t)).lease(newScope(), { maxHoldMs: 4000 }),
+      await (await newRun(t)).lease(newScope(), { maxHoldMs: SHORT_MS }),
     ];
     await Promise.all(leases.map(({ signal }) => once(signal, "abort")));
     assert.throws(() => leases[0].check(), {

@@ -22,7 +22,6 @@ import keys from "./suites/keys.js";
 import lateTasks from "./suites/late-tasks.js";
 import lookupRoutes from "./suites/lookup-routes.js";
 import lookups from "./suites/lookups.js";
-import marks from "./suites/marks.js";
 import mcpServers from "./suites/mcp-servers.js";
 import migrations from "./suites/migrations.js";
 import mounts from "./suites/mounts.js";
@@ -41,6 +40,7 @@ import sequelize from "./suites/sequelize.js";
 import sharing from "./suites/sharing.js";
 import startup from "./suites/startup.js";
 import summaries from "./suites/summaries.js";
+import tags from "./suites/tags.js";
 import transactions from "./suites/transactions.js";
 import typeorm from "./suites/typeorm.js";
 import undeclared from "./suites/undeclared.js";
@@ -80,7 +80,7 @@ describe("guard", { timeout: 900_000 }, () => {
     joins,
     databases,
     autocommit,
-    marks,
+    tags,
     drivers,
     commits,
     caches,

@@ -87,7 +87,7 @@ describe("Prisma 8", { timeout: 300_000 }, () => {
 
   test("a statement timeout is `busy`", async (t) => {
     const { result } = await service(t, async (prisma) => {
-      await execute(prisma, "SET LOCAL statement_timeout = 50");
+      await execute(prisma, "SET LOCAL statement_timeout = 1000");
       await execute(prisma, "SELECT pg_sleep(60)");
     });
     assert.equal(await result(), "503 busy");

@@ -78,7 +78,7 @@ describe("Prisma 7", { timeout: 300_000 }, () => {
 
   test("a statement timeout is `busy`", async (t) => {
     const { result } = await service(t, async (prisma) => {
-      await prisma.$executeRaw`SET LOCAL statement_timeout = 50`;
+      await prisma.$executeRaw`SET LOCAL statement_timeout = 1000`;
       await prisma.$executeRaw`SELECT pg_sleep(60)`;
     });
     assert.equal(await result(), "503 busy");

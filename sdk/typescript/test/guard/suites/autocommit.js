@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import pg from "pg";
+import { until } from "../../support/wait.js";
 import { APPEND, UPDATE, notesPool, serveHandler } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
 import { serve } from "../support/service.js";
@@ -118,6 +119,8 @@ export default function autocommit() {
       }
     };
     const { edit } = await serveHandler(t, work);
-    assert.deepEqual([(await edit("agent")).outcome, await isFree(pool)], ["500 unhandled: a", true]);
+    assert.equal((await edit("agent")).outcome, "500 unhandled: a");
+    // The server frees the lock only once it has noticed that the connection is closed.
+    await until("the lock is free", () => isFree(pool));
   });
 }

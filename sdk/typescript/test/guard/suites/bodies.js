@@ -11,7 +11,7 @@ import { CREATE, PREVIEW, ROUTE, serve } from "../support/service.js";
 const Item = z.object({ value: z.string().trim(), tags: z.array(z.string()).optional() });
 
 export default function bodies() {
-  test("a consumed or unmarked body is a set-up error", async (t) => {
+  test("a consumed or unwrapped body is a set-up error", async (t) => {
     const { guard, issuer } = await serve(t);
     const endpoint = new RouteTable(guard).write("PUT", "/:id", { ...ROUTE, versioned: false }, () => ({}));
     const commandOf = async (body, extra) => {

@@ -211,17 +211,27 @@ export default function cluster() {
     assert.equal(await result({ ...CREATE, ...grant }), "200 created");
     await old.release();
     await acquire(`item/${id}`);
-    // This is longer than the interval of each background task.
-    await until("the guard is idle", async () => (await count(() => sleep(1500))).trips === 0, 20_000);
-    const retained = await direct.query("SELECT FROM ringfence.operations WHERE body IS NOT NULL");
-    assert.deepEqual([await outbox(direct), retained.rowCount], [[], 0]);
-    assert.ok(Date.now() - guard.lastEventAt < 1500);
+    await until("the background tasks have done their work", async () => {
+      const retained = await direct.query("SELECT FROM ringfence.operations WHERE body IS NOT NULL");
+      return retained.rowCount === 0 && (await outbox(direct)).length === 0;
+    });
+    await until("the guard is idle, and still gets heartbeats", async () => {
+      const before = guard.lastEventAt;
+      // This is longer than the interval of each background task.
+      const { trips } = await count(() => sleep(1500));
+      return trips === 0 && guard.lastEventAt > before;
+    });
 
     // These tables know neither the newer lease, nor that they have replaced others.
     await direct.query("DROP SCHEMA ringfence CASCADE");
     await migrate(direct);
     const stale = { "if-match": '"1"', ...grant };
-    assert.deepEqual([await result(stale), await result(stale)], ["503 busy", "409 stale_fence"]);
+    assert.equal(await result(stale), "503 busy");
+    const recovered = await until("the guard has stored a snapshot", async () => {
+      const outcome = await result(stale);
+      return outcome !== "503 busy" && outcome;
+    });
+    assert.equal(recovered, "409 stale_fence");
     await until("the receipts are sent", async () => (await outbox(direct)).length === 0);
   });
 

@@ -141,7 +141,8 @@ export default function commits() {
     stale_fence: ({ guard, lease }) => guard.observe(lease()["ringfence-grant"]),
     async busy(_service, db) {
       const [{ pid }] = (await db.query("SELECT pg_backend_pid() AS pid")).rows;
-      await postgres.pool.query("SELECT pg_terminate_backend($1)", [pid]);
+      // With a timeout, this waits until the backend has exited and freed the lock of its key.
+      await postgres.pool.query("SELECT pg_terminate_backend($1, 60000)", [pid]);
     },
   })) {
     test(`\`${cause}\` after a commit is an unknown outcome, which names \`atomic\``, async (t) => {

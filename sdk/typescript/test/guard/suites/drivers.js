@@ -32,7 +32,7 @@ const WAYS = {
 };
 
 export default function drivers() {
-  test("every query object and calling convention marks an agent's statement", async (t) => {
+  test("every query object and calling convention tags an agent's statement", async (t) => {
     const pool = await newPool();
     await pool.query("CREATE TABLE views (note text)");
     function work(_db, id, { way, table }) {

@@ -31,7 +31,7 @@ async function payments(t, call, options, framework) {
 
 export default function effects() {
   for (const framework of FRAMEWORKS) {
-    test(`${framework.name}: an effect runs once, and blocks copies and other writes meanwhile`, async (t) => {
+    test(`${framework.name}: an effect runs once, and blocks resends and other writes meanwhile`, async (t) => {
       const seen = [];
       const call = async () => (seen.push(await pay(), await result(CREATE)), PAID);
       const { pay, provider, result } = await payments(t, call, {}, framework);

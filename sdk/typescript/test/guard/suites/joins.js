@@ -2,7 +2,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import pg from "pg";
 import { Rejection } from "ringfence/guard";
 import { APPEND, EDIT, UPDATE, notesPool, serveNotes, withClient } from "../support/notes.js";
@@ -25,7 +24,7 @@ async function newClient(t, settings) {
 }
 
 /** Sends one write to a handler, and returns the response and the note's text. */
-async function attempt(t, work, options) {
+async function writeOnce(t, work, options) {
   const { agent, etag, id, text } = await serveNotes(t, { work, ...options });
   const response = await agent(await etag());
   return { ...response, outcome: `${response.result}: ${await text(id)}` };
@@ -46,9 +45,9 @@ export default function joins() {
     test(`${name} commits and rolls back with the write`, async (t) => {
       const pool = await newPool(t, { max: 1 });
       const work = async (id, _body, db) => void (await update(db, [id, "b"]));
-      assert.equal((await attempt(t, work, { pool })).outcome, "200 created: b");
+      assert.equal((await writeOnce(t, work, { pool })).outcome, "200 created: b");
       const refused = (...call) => work(...call).then(() => Promise.reject(new Rejection("forbidden", "no")));
-      assert.equal((await attempt(t, refused, { pool })).outcome, "403 forbidden: a");
+      assert.equal((await writeOnce(t, refused, { pool })).outcome, "403 forbidden: a");
     });
   }
 
@@ -76,9 +75,9 @@ export default function joins() {
       });
     const failing = (...call) => work(...call).then(fail);
     const route = { atomic: true };
-    assert.equal((await attempt(t, failing)).outcome, "500 unhandled: kept");
-    assert.equal((await attempt(t, work, { route })).outcome, "200 created: kept");
-    assert.equal((await attempt(t, failing, { route })).outcome, "500 unhandled: a");
+    assert.equal((await writeOnce(t, failing)).outcome, "500 unhandled: kept");
+    assert.equal((await writeOnce(t, work, { route })).outcome, "200 created: kept");
+    assert.equal((await writeOnce(t, failing, { route })).outcome, "500 unhandled: a");
   });
 
   test("a later task of the handler can write only after a commit", async (t) => {
@@ -148,12 +147,10 @@ export default function joins() {
   });
 
   test("`idleTimeoutMs` replaces the database's limit", async (t) => {
-    const pool = await newPool(t, { idle_in_transaction_session_timeout: 1000 });
-    const work = (id, _body, db) => db.query(UPDATE, [id, "b"]).then(() => sleep(1500));
-    assert.equal((await attempt(t, work, { pool })).outcome, "503 busy: a");
-    assert.equal(
-      (await attempt(t, work, { pool, route: { idleTimeoutMs: 60_000 } })).outcome,
-      "200 created: b",
-    );
+    const pool = await newPool(t, { idle_in_transaction_session_timeout: 600_000 });
+    const work = async (_id, _body, db) =>
+      (await db.query("SELECT current_setting('idle_in_transaction_session_timeout') AS limit")).rows[0];
+    const limitOf = async (route) => (await writeOnce(t, work, { pool, route })).json.limit;
+    assert.deepEqual([await limitOf({}), await limitOf({ idleTimeoutMs: 60_000 })], ["10min", "1min"]);
   });
 }

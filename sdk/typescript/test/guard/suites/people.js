@@ -88,12 +88,12 @@ export default function people() {
   });
 
   test("a handler that writes through another driver has an unknown outcome", async (t) => {
-    // A statement outside the request's context is not marked, like one of postgres.js.
-    const unmarked = (...query) => outside(() => service.guard.engine.pool.query(...query));
+    // A statement outside the request's context is not tagged, like one of postgres.js.
+    const untagged = (...query) => outside(() => service.guard.engine.pool.query(...query));
     const WORK = {
-      own: (req) => unmarked(APPEND, [req.params.id]),
+      own: (req) => untagged(APPEND, [req.params.id]),
       "own after a read": (req) => service.guard.engine.pool.query("SELECT").then(() => WORK.own(req)),
-      other: (req) => unmarked("INSERT INTO notes VALUES (gen_random_uuid(), $1)", [req.params.id]),
+      other: (req) => untagged("INSERT INTO notes VALUES (gen_random_uuid(), $1)", [req.params.id]),
       nothing() {},
       "nothing after a wait": () => sleep(5),
     };

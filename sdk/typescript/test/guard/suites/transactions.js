@@ -6,7 +6,6 @@ import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, PREVIEW, newKey, save, saveThen, serve } from "../support/service.js";
 
-
 const throws = (error) => () => Promise.reject(error);
 const runs = (sql) => async (write, id) => void (await write.db.query(sql, sql.includes("$1") ? [id] : []));
 
@@ -184,8 +183,8 @@ export default function transactions() {
         inTransaction(postgres.pool, (db) => work(db).then(assert.fail)).catch(() => {});
       const { issuer, result } = await serve(t, { route: { transaction }, handler });
       assert.equal(await result(CREATE), expected);
-      const marks = "SELECT exclusive FROM ringfence.marks WHERE cluster = $1";
-      assert.deepEqual((await postgres.pool.query(marks, [issuer.jwks.cluster])).rows, [{ exclusive: "5" }]);
+      const fences = "SELECT exclusive FROM ringfence.marks WHERE cluster = $1";
+      assert.deepEqual((await postgres.pool.query(fences, [issuer.jwks.cluster])).rows, [{ exclusive: "5" }]);
     });
   }
 
@@ -223,6 +222,6 @@ export default function transactions() {
     assert.equal(await result({ ...CREATE, ...key }), "200 created");
     const stored = "SELECT FROM ringfence.operations WHERE key = $1 AND body IS NOT NULL";
     const isEvicted = async () => (await postgres.pool.query(stored, Object.values(key))).rowCount === 0;
-    await until("the response is evicted", isEvicted, 15_000);
+    await until("the response is evicted", isEvicted);
   });
 }

@@ -198,10 +198,10 @@ export async function assertChecksPositions(t, options, update) {
 /** Does the same for an `update` that commits, after which the handler removes a file. */
 export async function assertStopsAtCommit(t, options, update) {
   const removedIn = new Set();
-  let attempts = 0;
+  let runs = 0;
   await assertChecksPositions(t, options, async (db, id) => {
-    const attempt = ++attempts;
-    const removeFile = () => removedIn.add(attempt);
+    const run = ++runs;
+    const removeFile = () => removedIn.add(run);
     await update(db, id, removeFile);
     removeFile();
   });

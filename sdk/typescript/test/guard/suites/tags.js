@@ -63,7 +63,7 @@ function addGet(framework, app, path, work) {
   app.get(path, handlers[framework.name]);
 }
 
-export default function marks() {
+export default function tags() {
   for (const [name, append] of Object.entries(HELPERS)) {
     test(`${name} on a second connection fails an agent's write, even if it is caught`, async (t) => {
       const pool = await newPool({ max: 1 });
@@ -114,7 +114,7 @@ export default function marks() {
     assert.match(json.detail, /second connection.*`guard.db`/);
   });
 
-  test("a busy pool hands a connection over without its mark", async (t) => {
+  test("a busy pool hands a connection over without its tag", async (t) => {
     const pool = await newPool({ max: 1 });
     let next;
     const { edit } = await serveHandler(
@@ -124,7 +124,7 @@ export default function marks() {
         let waiting;
         await withClient(pool, () => {
           waiting = edit(next, { waits: true });
-          return until("the other request waits", () => pool.waitingCount > 0, 10_000);
+          return until("the other request waits", () => pool.waitingCount > 0);
         });
         return [(await waiting).outcome];
       },
@@ -139,7 +139,7 @@ export default function marks() {
   });
 
   for (const [version, Library] of Object.entries({ 2.11: Bluebird2, 3.4: Bluebird34, 3.7: Bluebird })) {
-    test(`Bluebird ${version} runs each callback with the mark of its own request`, async (t) => {
+    test(`Bluebird ${version} runs each callback with the tag of its own request`, async (t) => {
       const pool = await notesPool();
       const ways = [
         (together, write) => together.then(write),
@@ -274,7 +274,7 @@ export default function marks() {
     assert.equal(await text(id), "a!");
   });
 
-  test("a message on an upgraded connection has the mark of its handshake", async (t) => {
+  test("a message on an upgraded connection has the tag of its handshake", async (t) => {
     const [pool, { id, text }] = [await notesPool(), await serveNotes(t)];
     // This is how `ws` takes a connection, without any framework.
     const server = createServer().on("upgrade", (_request, socket) => {
