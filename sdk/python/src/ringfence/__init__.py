@@ -6,15 +6,12 @@
 - For a service, add the guard from `ringfence.guard`, and `protect` its tables.
 """
 
-from typing import TYPE_CHECKING as _TYPE_CHECKING
-
 from ._adapters import GatewayAuth, GuardAuth
 from ._client import AsyncClient, Client
 from ._common.types import Approval, OneOf, Operation, Plan, Scope, SomeOf
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLease
 from ._job.history import History, HistoryWrite
 from ._lease.view import LeaseView
-from ._once.upgrade import removed_name as _removed_name
 from ._request.attempt import Attempt, current_attempt
 from ._request.classify import OutgoingRequest
 from ._request.responses import resources_to_read
@@ -106,7 +103,3 @@ __all__ = [
     "current_attempt",
     "resources_to_read",
 ]
-
-# A type checker would otherwise accept any name.
-if not _TYPE_CHECKING:
-    __getattr__ = _removed_name

@@ -163,7 +163,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         request |= present(
             job=name, workers=strings(workers) or None, allow=strings(allow), max_attempts=max_attempts
         )
-        # Without `strict`, a node that has not been upgraded yet would keep no history for the job.
+        # A node rejects an assignment without `strict`.
         request |= present(strict=True, redo=redo or None)
         return await reservation.reserve(self._root, "/v1/assignments", request, wait_seconds(wait), name)
 

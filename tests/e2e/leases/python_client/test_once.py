@@ -63,6 +63,7 @@ def test_a_password_is_hidden_and_still_identifies_the_call(client):
     assert [each["command"] for each in client.operations()] == [{"user": "ann", "password": "(hidden)"}]
 
 
+@pytest.mark.matrix_except("client")
 @pytest.mark.parametrize("owner", ["client", "run", "lease"])
 def test_concurrent_calls_run_once(client, run, define, effect, pool, owner):
     add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire())
@@ -130,6 +131,7 @@ def test_crash_in_the_function_is_unknown_or_retried_with_its_key(client, define
     assert states(client) == ["succeeded"]
 
 
+@pytest.mark.matrix
 def test_crash_before_the_report_is_unknown(define, effect, script, relay):
     relay.before = lambda request: DROP if request.path.endswith("/complete") else None
     process = script(CRASHING % "return 'first'", RINGFENCE_URL=relay.url)
@@ -140,6 +142,7 @@ def test_crash_before_the_report_is_unknown(define, effect, script, relay):
     effect.assert_not_called()
 
 
+@pytest.mark.matrix
 def test_crash_while_awaiting_approval_resumes(client, connect, tenant, define, script):
     tenant.set_rules(GATED)
     process = script(CRASHING % "pass")
@@ -196,7 +199,7 @@ def test_result_that_the_cluster_cannot_store_still_succeeds(client, define, eff
     assert states(client) == ["succeeded"] * 3
 
 
-def test_bad_slot_command_or_store_runs_nothing(define, effect):
+def test_bad_slot_or_command_runs_nothing(define, effect):
     for slot, ticket in [("{typo}", "T-1"), ("{ticket}", None), ("{ticket}", ""), ("a", object())]:
         with pytest.raises(ringfence.InvalidRequest):
             define(slot=slot)(ticket)
@@ -206,7 +209,4 @@ def test_bad_slot_command_or_store_runs_nothing(define, effect):
     for option in ("slot", "business_key"):
         with pytest.raises(ringfence.InvalidRequest, match="a value is empty"):
             define(**{option: "event-{ticket}"})("")
-    for use in (lambda: define(store="intents"), lambda: define(store=""), lambda: ringfence.IntentStore):
-        with pytest.raises(ringfence.ConfigurationError, match="ringfence op import DIR"):
-            use()
     effect.assert_not_called()

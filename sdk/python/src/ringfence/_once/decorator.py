@@ -25,7 +25,6 @@ from .callers import LOCAL_CALLS
 from .execution import Execution, Owner
 from .instances import bind, note_change
 from .intent import Intent, Options
-from .upgrade import store_removed
 
 F = TypeVar("F", bound=Callable[..., Any])
 Template = str | Callable[..., str | None]
@@ -53,7 +52,6 @@ class RunsOnce(ABC):
         wait: Duration = 60,
         approval_wait: Duration | None = None,
         on_approval: Callable[[Approval], object] | None = None,
-        store: None = None,
     ) -> Callable[[F], F]:
         """Make a function take effect at most once per `slot`, under a lease and after any required approval.
 
@@ -108,7 +106,6 @@ class RunsOnce(ABC):
             wait: The time to wait for the lease or for another executor, and to retry reporting a result.
             approval_wait: The time to wait for a decision. Default: until the approval expires.
             on_approval: A function that receives the pending approval. Default: log a warning.
-            store: Removed. Run `ringfence op import DIR`, and then leave it out.
 
         Raises:
             InvalidRequest: An option or the return annotation is unusable. A call raises it if an argument
@@ -119,8 +116,6 @@ class RunsOnce(ABC):
             Failed: From a call, if the function raised `Failed` in this or an earlier one.
             Gone: From a call, if the effect has happened but its result cannot be replayed.
         """
-        if store is not None:
-            raise store_removed()
         listed = () if no_effect is None else exception_classes(no_effect)
         options = Options(
             lease_fields=millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall),

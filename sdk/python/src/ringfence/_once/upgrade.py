@@ -4,28 +4,13 @@ A store has only a digest of each command. So the imported operation has the slo
 own, which holds that digest, and every claim of the slot conflicts with it.
 """
 
-from typing import NoReturn
-
 from .._common.types import Json
 from .._transport.operations import find
 from .._transport.session import Session
-from ..errors import ConfigurationError, Error
+from ..errors import Error
 from .intent import Intent, derive_key
 
 ACTION = "import_slot"
-
-
-def store_removed() -> ConfigurationError:
-    return ConfigurationError(
-        "intent stores were removed, and without its store every slot would run again; stop the program, run "
-        "`ringfence op import DIR` with its token, and then remove `store`"
-    )
-
-
-def removed_name(name: str) -> NoReturn:
-    if name == "IntentStore":
-        raise store_removed()
-    raise AttributeError(f"module 'ringfence' has no attribute {name!r}")
 
 
 def is_imported(operation: Json) -> bool:

@@ -10,7 +10,7 @@ from typing import Any
 
 from .._common.dual import block
 from .._common.io import has_running_loop
-from .._lease.freeze import freeze_of, has_freeze_between, replace_grant, wait_while_frozen
+from .._lease.freeze import has_freeze_between, replace_grant, wait_while_frozen
 from .._lease.lease import LeaseState
 from .backoff import pause
 from .bodies import is_repeatable
@@ -28,12 +28,7 @@ def may_need_renewal(request: Any, response: Any) -> bool:
     """Return whether `renew_grant` needs the body of a response."""
     if GRANT not in request.headers or response.request.method != request.method:
         return False
-    is_candidate = response.status_code == 503 or (response.status_code == 409 and _is_frozen(request))
-    return is_candidate and "problem+json" in response.headers.get("Content-Type", "")
-
-
-def _is_frozen(request: Any) -> bool:
-    return bool(freeze_of(request.headers[GRANT]))
+    return response.status_code == 503 and "problem+json" in response.headers.get("Content-Type", "")
 
 
 def grant_delay_s(response: Any) -> float:
@@ -44,10 +39,7 @@ def grant_delay_s(response: Any) -> float:
 
 async def renew_grant(lease: LeaseState, request: Any, response: Any, blocking: bool = True) -> bool:
     """Return whether the guard has asked for a newer grant, and the request can be resent with one."""
-    error = field_of(response, "error")
-    # To a guard of 0.1.9, the grant of a frozen lease has expired.
-    is_expired_by_freeze = error == "grant_expired" and _is_frozen(request)
-    if not (is_expired_by_freeze or (error, field_of(response, "field")) == ("busy", "grant")):
+    if (field_of(response, "error"), field_of(response, "field")) != ("busy", "grant"):
         return False
 
     hold, rejected = lease.hold, request.headers[GRANT]

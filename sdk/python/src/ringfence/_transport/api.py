@@ -163,10 +163,6 @@ class Api(ABC):
 
         `fields` are `expected_version`, `business_key`, `lease` and `undoes`.
         """
-        if fields.get("steps"):
-            raise InvalidRequest(
-                "an operation cannot have `steps`; use `assign_job`, with steps that undo others"
-            )
         body = present(resource=resource, action=action, **fields) | {"command": command}
         return cast(Operation, await self._session.post("/v1/operations", body, key))
 
