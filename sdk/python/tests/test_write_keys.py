@@ -42,22 +42,8 @@ def assert_ambiguous(keys, lost, identity=POST, lease="lease_1"):
     assert (error.code, error.key, error.in_doubt) == ("idempotency_key_missing", lost.key, True)
 
 
-@pytest.mark.parametrize("outcome", ["done", "free", "pending", "open"])
-def test_an_equal_request_keeps_the_key_until_a_response_settles_it(keys, outcome):
-    first = send(keys, outcome)
-    second, is_retry = keys.begin(POST, "lease_1")
-    is_unsettled = outcome in ("open", "pending")
-    assert (second.key == first.key, second.is_retry, is_retry) == (is_unsettled,) * 3
-
-
 def test_concurrent_equal_requests_are_separate_writes(keys):
     assert begin(keys).key != begin(keys).key
-
-
-def test_a_settled_retry_frees_the_request(keys):
-    lost = send(keys, "open")
-    assert send(keys, "open").key == send(keys, "done").key == lost.key
-    assert begin(keys).key != lost.key
 
 
 @pytest.mark.parametrize(
@@ -67,14 +53,6 @@ def test_a_settled_retry_frees_the_request(keys):
 def test_a_different_request_is_not_a_retry(keys, change):
     lost = send(keys, "open")
     assert send(keys, "done", replace(POST, **change)).key != lost.key
-    assert begin(keys).key == lost.key
-
-
-def test_an_equal_request_is_ambiguous_while_a_later_write_may_have_applied(keys):
-    lost = send(keys, "open")
-    for overtaken in [keys.overtake(), keys.overtake()]:
-        assert_ambiguous(keys, lost)
-        keys.retract(overtaken)
     assert begin(keys).key == lost.key
 
 

@@ -45,6 +45,7 @@ def test_scenarios_without_approval(cluster, example, tmp_path):
     assert (set(verdicts.values()), verdicts["worker-killed"]) == ({"safe"}, "safe")
 
 
+@pytest.mark.matrix_except("fastapi")
 def test_scenario_with_approval(cluster, example, releases, run, name, tmp_path):
     lease = run.acquire(f"release/{name}")
     releases.put(name, lease["grant"], CREATE).raise_for_status()

@@ -3,6 +3,7 @@
 import json
 
 import psycopg
+import pytest
 
 from guard.sql.support import COMMAND, CREATE, PREVIEW, error_of
 from harness.api import HTTP
@@ -67,6 +68,7 @@ def test_propose_only_run_can_only_preview(releases, cluster, name):
     assert error_of(releases.get(name)) == (404, "not_found")
 
 
+@pytest.mark.matrix_except("fastapi")
 def test_adoption_reads_the_discovery_document(example, binaries, tmp_path):
     openapi, discovery = tmp_path / "openapi.json", tmp_path / "discovery.json"
     openapi.write_text(json.dumps({"openapi": "3.1.0", "paths": {"/v1/releases/{id}": {"put": {}}}}))

@@ -97,6 +97,7 @@ def test_guarded_writes(cluster, tenant, client, connect, run, make_service, sen
     assert send("GET", url, auth=auth).headers["ETag"] == '"2"'
 
 
+@pytest.mark.matrix_except("httpx2-async", "requests")
 def test_gateway_writes(tenant, connect, run, send, gateway, upstream, pool):
     url, auth = gateway.url + "/api/members", ringfence.GatewayAuth(run, url=gateway.url)
     with run.lease(SCOPE) as lease:
@@ -115,6 +116,7 @@ def test_gateway_writes(tenant, connect, run, send, gateway, upstream, pool):
     assert [write.json()["n"] for write in upstream.writes] == [1, 2]
 
 
+@pytest.mark.matrix_except("httpx")
 def test_gateway_url_is_required_or_in_the_profile(cluster, tenant, run, send, upstream, other, tmp_path):
     with pytest.raises(ringfence.ConfigurationError, match="RINGFENCE_GATEWAY_URL"):
         ringfence.GatewayAuth(run)
@@ -129,6 +131,7 @@ def test_gateway_url_is_required_or_in_the_profile(cluster, tenant, run, send, u
     assert other.requests == [] and len(authorized(upstream)) == 1
 
 
+@pytest.mark.matrix
 def test_each_listed_replica_is_called(run, make_gateway, upstream):
     replicas = [make_gateway(name).url for name in ("first", "second")]
     auth = ringfence.GatewayAuth(run, url=replicas)
@@ -138,6 +141,7 @@ def test_each_listed_replica_is_called(run, make_gateway, upstream):
     assert len(upstream.writes) == 2
 
 
+@pytest.mark.matrix_except("httpx", "httpx2-async", "requests")
 def test_configured_gateway_is_the_only_origin(run, send, upstream, other, monkeypatch):
     monkeypatch.setenv("RINGFENCE_GATEWAY_URL", other.url)
     explicit = ringfence.GatewayAuth(run, url=["https://replica.test", upstream.url + "/api"])
@@ -157,6 +161,7 @@ def test_invalid_gateway_url_is_rejected(run, url):
         ringfence.GatewayAuth(run, url=url)
 
 
+@pytest.mark.matrix
 def test_wait_outlasts_the_redirect_limit_of_httpx(run, upstream):
     upstream.default, started = PENDING, time.monotonic()
     response = httpx.post(upstream.url, auth=ringfence.GatewayAuth(run, url=upstream.url, wait=12))
@@ -175,6 +180,7 @@ def test_streamed_body_is_resent_when_the_cluster_has_no_leader(run, upstream):
     assert time.monotonic() - started < 60
 
 
+@pytest.mark.matrix_except("httpx", "httpx2-async", "requests")
 def test_grant_and_statement_follow_redirects_only_within_their_origin(run, send, upstream, other):
     with run.lease(SCOPE) as lease:
         attempt = ringfence.Attempt({"key": "a-key"}, lease, lease.lost, "a-statement")

@@ -67,6 +67,7 @@ def test_stream_handles_split_revisions_and_compaction(connect, relay):
         next(client.watch(after="r1"))
 
 
+@pytest.mark.matrix
 def test_idle_stream_outlasts_the_request_timeout(connect, relay):
     def chunks():
         threading.Event().wait(3.2)

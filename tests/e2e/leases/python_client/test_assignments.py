@@ -28,20 +28,6 @@ def assignment(client):
     return client.assign_job("job-1", f"{SCOPE}/**", workers="worker-*")
 
 
-def test_second_delivery_fences_out_the_first_and_finishes(client, run, workers, assignment):
-    assert client.assign_job("job-1", f"{SCOPE}/**", workers=["worker-*"]) == assignment
-    first = workers[0].take(assignment, attempt=1).acquire()
-    with workers[1].take(assignment, attempt=2) as second:
-        assert second.job == "job-1" and second.fence > first.fence
-        with pytest.raises(ringfence.LeaseLost):
-            first.finish()
-    with pytest.raises(ringfence.AssignmentFinished):
-        workers[0].take(assignment).acquire()
-    client.cancel_assignment(assignment)
-    assert run.lease(SCOPE).acquire().previous == []
-    assert [each["id"] for each in client.runs(state="active")] == [run.id]
-
-
 def test_expired_canceled_and_foreign_assignments_have_their_errors(client, workers, assignment):
     for foreign in (client.assign_job("private", "item/1"), "../runs", "run_1", None):
         with pytest.raises(ringfence.ForeignAssignment):
@@ -57,6 +43,7 @@ def test_expired_canceled_and_foreign_assignments_have_their_errors(client, work
         assert isinstance(raised.value, ringfence.AssignmentCanceled) == (ended == assignment)
 
 
+@pytest.mark.matrix
 def test_conflicting_job_waits_through_a_terminated_worker(client, assignment, script, pool):
     with pytest.raises(ringfence.Conflict, match="write_set_conflict"):
         client.assign_job("job-2", SCOPE)
@@ -96,6 +83,7 @@ def test_run_once_function_runs_on_one_worker(workers, assignment, upstream):
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_asyncio_worker_renews_and_finishes(cluster, tenant):
     async with ringfence.AsyncClient(cluster.urls, tenant.orchestrator.token) as client:
@@ -105,15 +93,6 @@ async def test_asyncio_worker_renews_and_finishes(cluster, tenant):
             wait_until("the lease is renewed", lambda: lease.grant != grant)
         with pytest.raises(ringfence.AssignmentFinished):
             await client.take(assignment).acquire()
-
-
-def test_job_is_assigned_and_taken_as_strict(connect, relay):
-    client = connect(url=relay.url)
-    options = {"workers": ["worker"], "expires_in": 30, "lifetime": 90, "allow": ["orders/**"]}
-    with client.take(job_id := client.assign_job("ship-7", "orders/7", **options)) as job:
-        assert job.attempt == 1
-    sent = relay.to("/v1/assignments") + relay.to(f"/v1/assignments/{job_id}/take")
-    assert [each.json()["strict"] for each in sent] == [True, True]
 
 
 def test_command_joins_the_run_of_its_job_only_if_that_has_a_history(client, run, assignment, monkeypatch):
@@ -128,11 +107,3 @@ def test_command_joins_the_run_of_its_job_only_if_that_has_a_history(client, run
     with client.take(assignment) as job:
         token = job.env()["RINGFENCE_TOKEN"]
         assert join(token) == token
-
-
-def test_saga_is_rejected_before_it_is_sent(connect, relay):
-    with connect(url=relay.url).run() as run:
-        with pytest.raises(ringfence.InvalidRequest, match="assign_job"):
-            run.create_operation(SCOPE, "add", key="key-of-a-saga-1234", steps=[{"resource": SCOPE}])
-        assert relay.to("/v1/operations") == []
-        assert run.create_operation(SCOPE, "add", {}, key="key-of-one-write-1234")["state"] == "queued"

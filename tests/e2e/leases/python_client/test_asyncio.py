@@ -44,6 +44,7 @@ async def test_blocked_loop_keeps_the_lease_and_sees_a_revoke(client, arun):
     assert await lost and lease.reason == "revoked"
 
 
+@pytest.mark.matrix
 async def test_lease_that_expires_before_a_blocked_waiter_sees_it_is_replaced(client, run, arun):
     with run.lease(SCOPE):
         task = asyncio.create_task(arun.lease(SCOPE, ttl=5, wait=60).acquire())
@@ -53,6 +54,7 @@ async def test_lease_that_expires_before_a_blocked_waiter_sees_it_is_replaced(cl
     assert client.get_lease((await task).id)["state"] == "held"
 
 
+@pytest.mark.matrix
 @three_nodes
 async def test_leader_killed_while_waiting(cluster, client, run, arun):
     with run.lease(SCOPE, ttl=60) as first:

@@ -92,7 +92,7 @@ def assert_sigterm_releases(client, process):
     assert client.get_resource(SCOPE)["holders"] == [] and "Traceback" not in process.stderr
 
 
-@pytest.mark.matrix_except("gevent-*", "eventlet")
+@pytest.mark.matrix_except("gevent-*")
 @pytest.mark.parametrize(
     "setup",
     [
@@ -181,6 +181,7 @@ def test_httpx2_in_place_of_httpx(start):
     assert_prints(start(alias, IMPORT, BLOCKING, "print(exercise(client, 'a'))"), "exercised\n")
 
 
+@pytest.mark.matrix
 def test_client_that_the_main_thread_never_uses(start):
     main = """
         import ringfence, signal
@@ -216,6 +217,7 @@ def test_multiprocessing(start, method):
     assert_prints(start(IMPORT, IDLE, BLOCKING, main), "exercised\n-15 expired held\n")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("worker", first_in_ci("sync", "gthread", "gevent"))
 def test_gunicorn_with_a_preloaded_client(client, start, worker, pool):
     app = """

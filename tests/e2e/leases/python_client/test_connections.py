@@ -66,6 +66,7 @@ def test_only_a_write_that_was_sent_is_in_doubt(post, upstream):
     assert not error.value.in_doubt
 
 
+@pytest.mark.matrix_except("Client-head", "AsyncClient-body")
 @pytest.mark.parametrize("head", [b"X: ", b"Content-Length: 1000\r\n\r\n"], ids=["head", "body"])
 def test_response_that_trickles_ends_with_the_timeout(post, upstream, head):
     def trickle():
@@ -82,6 +83,7 @@ def test_response_that_trickles_ends_with_the_timeout(post, upstream, head):
     assert not ended
 
 
+@pytest.mark.matrix_except("Client")
 def test_steady_response_can_outlast_the_limit_for_a_silence(post, upstream, monkeypatch):
     monkeypatch.setattr(session, "SEND_TIMEOUT_S", 0.5)
     upstream.default = lambda _: Reply(chunks=(time.sleep(0.02) or b"1" for _ in range(40)))
@@ -111,6 +113,7 @@ def test_response_to_a_cancelled_call_is_not_that_of_the_next(upstream):
     assert asyncio.run(main()) == "own"
 
 
+@pytest.mark.matrix
 def test_time_in_which_the_loop_is_blocked_does_not_count_against_the_node(upstream):
     async def main():
         async with ringfence.AsyncClient(upstream.url, "token", timeout=3) as client:

@@ -44,6 +44,7 @@ def test_holder_leaves_a_frozen_node_and_learns_of_its_revocation(cluster, conne
         os.kill(frozen.process.pid, signal.SIGCONT)
 
 
+@pytest.mark.matrix
 @three_nodes
 def test_leader_hangs_while_holding_and_waiting(cluster, connect, client, run, pool, cleanup):
     with connect().run() as other:
@@ -75,6 +76,7 @@ def test_every_first_response_is_lost(client, connect, relay, tmp_path):
     assert [each["state"] for each in client.operations()] == ["succeeded"]
 
 
+@pytest.mark.matrix_except("<lambda>1")
 @pytest.mark.parametrize(
     "fault", [lambda _: time.sleep(5), lambda _: Reply(502), lambda _: Reply(200, b"<html>")]
 )

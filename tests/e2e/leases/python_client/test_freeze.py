@@ -31,6 +31,7 @@ def wait_for_waiters(caplog, count):
     wait_until("the calls wait", lambda: caplog.text.count("agents are frozen (drill)") == count)
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("grant", [True, False])
 def test_check_raises_until_the_freeze_has_ended(run, set_freeze, pool, caplog, grant):
     with run.lease(SCOPE, ttl=3, grant=grant) as lease, run.lease("other/scope", ttl=3) as other:
@@ -70,6 +71,7 @@ def test_a_new_lease_job_or_step_starts_after_the_freeze(client, run, set_freeze
     assert sorted(started) == ["block", "block", "step"]
 
 
+@pytest.mark.matrix
 def test_a_run_that_waits_in_once_outlasts_its_lifetime(client, tenant, set_freeze, pool):
     set_freeze(True)
     with client.run("waits", lifetime=3) as run:

@@ -66,6 +66,7 @@ def test_one_request_renews_all_leases_and_their_grants(connect, relay):
         assert [each["lease"] for each in renewed] == [lease.id for lease in leases]
 
 
+@pytest.mark.matrix
 def test_lease_without_a_grant_is_renewed_and_has_no_headers(connect, relay):
     with connect(url=relay.url).run() as run, run.lease(SCOPE, ttl=6, grant=False) as lease:
         remaining, at = lease.remaining, time.monotonic()
@@ -130,6 +131,7 @@ def test_no_secret_in_repr_or_logs(connect, relay, tenant, caplog):
         assert not any(secret in text for secret in (tenant.orchestrator.token, run.token, lease.grant))
 
 
+@pytest.mark.matrix
 def test_wait_longer_than_the_ttl_keeps_its_position(client, run, pool):
     with client.run() as other:
         with run.lease(SCOPE):

@@ -41,6 +41,7 @@ def test_wait_extends_only_a_default_lifetime(client, connect, run, relay, pool,
     assert len(credits) == (lifetime is None) and all(each >= 1000 for each in credits)
 
 
+@pytest.mark.matrix
 def test_lease_that_ends_with_its_run_names_the_remedy(client):
     with client.run(lifetime=5) as run, client.run() as other:
         lease, limited = run.lease(SCOPE, ttl=60).acquire(), other.lease("item/1", max_hold=4).acquire()

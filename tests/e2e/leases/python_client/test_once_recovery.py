@@ -81,6 +81,7 @@ def test_corrected_arguments_succeed_a_call_without_effect(client, define, effec
     )
 
 
+@pytest.mark.matrix
 def test_call_can_return_to_arguments_that_had_no_effect(client, define, effect, script):
     effect.side_effect = ringfence.NoEffect
     add = define()
@@ -98,6 +99,7 @@ def test_call_can_return_to_arguments_that_had_no_effect(client, define, effect,
         add("T-1", "bob")
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("in_run", [False, True])
 def test_nested_call_does_not_wait_for_its_caller(client, run, define, in_run):
     owner = run if in_run else client
@@ -128,6 +130,7 @@ async def test_task_that_a_function_starts_gets_its_turn_afterwards(client):
     assert [await add("outer"), await tasks[0]] == ["outer", "inner"]
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("is_retry", [False, True])
 def test_call_that_waits_in_another_process_is_not_replaced(client, run, define, effect, script, is_retry):
     if is_retry:
@@ -302,6 +305,7 @@ def test_abandoned_operation_of_the_same_request_is_executed(client, connect, te
     assert states(client) == ["succeeded"] and len(list(client.approvals())) == 1
 
 
+@pytest.mark.matrix
 def test_abandoned_operation_is_preempted_and_its_owner_follows(client, other, define, effect):
     effect.side_effect = [ringfence.NoEffect(), "added"]
     add = define(business_key="{ticket}")
@@ -311,6 +315,7 @@ def test_abandoned_operation_is_preempted_and_its_owner_follows(client, other, d
     assert states(client) == ["canceled", "succeeded"] and effect.call_count == 2
 
 
+@pytest.mark.matrix
 def test_operation_of_a_live_owner_is_not_preempted(client, other, run, define, effect, pool):
     with run.lease(SCOPE):
         owner = pool.submit(define(business_key="{ticket}"), "T-1")

@@ -43,6 +43,7 @@ IN_A_THREAD = """
 """
 
 
+@pytest.mark.matrix_except("sync")
 @pytest.mark.parametrize("holder", HOLDERS)
 def test_ctrl_c_releases_the_lease(client, script, holder):
     process = script(HOLDERS[holder])
@@ -53,6 +54,7 @@ def test_ctrl_c_releases_the_lease(client, script, holder):
     assert [run["state"] for run in client.runs()] == ["ended"]
 
 
+@pytest.mark.matrix_except("asyncio")
 @pytest.mark.parametrize("holder", HOLDERS)
 def test_ctrl_c_leaves_the_queue(client, run, script, holder):
     with run.lease(SCOPE):
@@ -62,7 +64,7 @@ def test_ctrl_c_leaves_the_queue(client, run, script, holder):
         assert client.get_lease(queued)["reason"] == "released"
 
 
-@pytest.mark.matrix_except("sync", "thread")
+@pytest.mark.matrix_except("sync")
 @pytest.mark.parametrize("holder", [*HOLDERS, "thread"])
 def test_sigterm_ends_the_lease_uncleanly_and_keeps_the_exit_status(client, run, script, holder):
     process = script(HOLDERS.get(holder, IN_A_THREAD + "        idle()"))
@@ -82,7 +84,7 @@ CHILDREN = {
 }
 
 
-@pytest.mark.matrix_except("SIGTERM-subprocess", "SIGTERM-helpers")
+@pytest.mark.matrix_except("SIGTERM-subprocess")
 @pytest.mark.parametrize("child", CHILDREN)
 @pytest.mark.parametrize("end", ["SIGTERM", "exit"])
 def test_lease_is_left_to_expire_while_a_child_can_continue_the_work(client, run, script, child, end):
@@ -124,6 +126,7 @@ def test_sigterm_leaves_the_queue_and_keeps_a_lock_delay(client, run, script):
     assert client.get_resource("item/delayed")["holders"]
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("before_the_client", [True, False])
 def test_own_sigterm_handler_stays_in_charge(client, script, before_the_client):
     process = script(f"""
@@ -145,6 +148,7 @@ def test_own_sigterm_handler_stays_in_charge(client, script, before_the_client):
     assert client.get_resource(SCOPE)["holders"] == []
 
 
+@pytest.mark.matrix
 def test_sigterm_leaves_a_started_operation_unknown(client, script):
     process = script("""
         @client.once("group/on-call", "add", slot="a", ttl=600)
@@ -158,6 +162,7 @@ def test_sigterm_leaves_a_started_operation_unknown(client, script):
     assert [each["state"] for each in client.operations()] == ["unknown"]
 
 
+@pytest.mark.matrix
 def test_sigterm_ends_the_process_if_the_cluster_hangs(script, relay, cleanup):
     process, resumed = script(HOLDERS["sync"], RINGFENCE_URL=relay.url), threading.Event()
     printed(process, "held")
@@ -179,6 +184,7 @@ def test_sigterm_handler_can_be_removed(client, script):
     assert process.wait() == -signal.SIGTERM and client.get_resource(SCOPE)["holders"]
 
 
+@pytest.mark.matrix
 def test_sigterm_ends_the_first_process_of_a_container(cluster, tenant, client, spawn):
     unshare = ["unshare", "--pid", "--fork", "--kill-child"]
     if not shutil.which("unshare") or subprocess.run([*unshare, "true"]).returncode:
@@ -202,6 +208,7 @@ def test_exit_revokes_an_unfinished_block_but_not_a_lease_that_was_handed_on(cli
     assert client.get_resource("item/handed-on")["holders"]
 
 
+@pytest.mark.matrix
 @pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="Python then starts no threads")
 def test_client_works_after_the_main_thread_has_ended(script):
     process = script("""
@@ -216,6 +223,7 @@ def test_client_works_after_the_main_thread_has_ended(script):
     assert (process.wait(), process.stdout) == (0, "done\n1\n"), process.stderr
 
 
+@pytest.mark.matrix
 def test_forked_child_is_terminated_at_once_and_releases_nothing(script):
     process = script("""
         import multiprocessing
@@ -275,6 +283,7 @@ def test_forked_child_leaves_the_parent_alone(script):
     assert process.wait() == 0, process.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("count", [500, pytest.param(3000, marks=pytest.mark.long)])
 def test_client_works_after_interrupts_at_random_points(script, count):
     process = script(f"""

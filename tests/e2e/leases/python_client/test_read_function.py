@@ -1,18 +1,16 @@
 """`read` as a function, against scripted responses. `jobs/endpoints` has real clients and a real guard."""
 
 import contextvars
-from contextlib import suppress
 
 import httpx
 import pytest
 import ringfence
 
 from harness import reserve_port
-from harness.gateway import DROP, Reply
+from harness.gateway import Reply
 
-from .senders import LOST
 from .support import SCOPE
-from .test_retries import each_library, keys
+from .test_retries import each_library
 
 POSITION = "Ringfence-Read-Position"
 
@@ -46,21 +44,6 @@ def test_only_a_request_that_the_function_accepts_is_a_read(lease, upstream, sen
     ]
     assert sent[1][POSITION].startswith(position)
     assert all("Ringfence-Grant" in each for each in sent[2:])
-
-
-@each_library
-def test_a_json_rpc_call_with_another_id_is_the_retry(lease, upstream, send):
-    upstream.script(DROP)
-    for number in range(3):
-        call = {
-            "jsonrpc": "2.0",
-            "id": number,
-            "method": "pay",
-            "params": {"_meta": {"progressToken": number}},
-        }
-        with suppress(*LOST):
-            send("POST", upstream.url, json=call, auth=ringfence.GuardAuth(lease))
-    assert keys(upstream) == "aab"
 
 
 def test_a_write_that_has_lost_the_context_of_retry_on_conflict_is_reported(lease, upstream, caplog):

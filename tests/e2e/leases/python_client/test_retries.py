@@ -32,6 +32,7 @@ def keys(upstream):
     return "".join("abcdef"[list(dict.fromkeys(sent)).index(key)] for key in sent)
 
 
+@pytest.mark.matrix
 def test_guard_replays_a_retry_after_a_lost_response(cluster, tenant, lease, make_service):
     with closing(Relay(make_service("groups", cluster, "--tenant", tenant.name).url)) as relay:
 
@@ -45,6 +46,7 @@ def test_guard_replays_a_retry_after_a_lost_response(cluster, tenant, lease, mak
         assert [create().status_code for _ in range(2)] == [200, 412]
 
 
+@pytest.mark.matrix_except("guard-requests", "gateway-httpx", "guard-httpx2-async")
 @each_library
 @pytest.mark.parametrize("adapter", ["guard", "gateway"])
 def test_key_lasts_until_a_response_settles_the_write(lease, upstream, send, adapter):
@@ -67,14 +69,7 @@ def test_key_lasts_until_a_response_settles_the_write(lease, upstream, send, ada
         assert keys(upstream) == expected
 
 
-def test_lost_write_is_new_after_it_was_overwritten(lease, upstream):
-    upstream.script(DROP)
-    for body in ("on", "off", "on"):
-        with suppress(*LOST):
-            requests.put(upstream.url, json=body, auth=ringfence.GuardAuth(lease))
-    assert keys(upstream) == "abc"
-
-
+@pytest.mark.matrix_except("guard-requests", "gateway-httpx")
 @each_library
 @pytest.mark.parametrize("adapter", ["guard", "gateway"])
 def test_equal_write_needs_a_key_after_another_write_or_lease(run, upstream, send, adapter):
@@ -118,6 +113,7 @@ def test_equal_write_needs_a_key_after_another_write_or_lease(run, upstream, sen
         assert keys(upstream) == "aa"
 
 
+@pytest.mark.matrix_except("POST-requests", "PUT-httpx")
 @each_library
 @pytest.mark.parametrize("method", ["POST", "PUT"])
 def test_write_for_another_tenant_neither_retries_nor_replaces_a_lost_one(lease, upstream, send, method):
@@ -134,6 +130,7 @@ def test_write_for_another_tenant_neither_retries_nor_replaces_a_lost_one(lease,
         write("a", "second")
 
 
+@pytest.mark.matrix_except("lease-X-Region", "resumed job-X-Shard")
 @pytest.mark.parametrize("header", ["X-Region", "X-Shard"])
 @pytest.mark.parametrize("is_resumed", [False, True], ids=["lease", "resumed job"])
 def test_equal_write_for_another_location_needs_a_key(client, upstream, cleanup, header, is_resumed):

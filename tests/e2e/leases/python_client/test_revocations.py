@@ -107,6 +107,7 @@ def test_revocation_from_before_each_connection_is_noticed(worker, client, relay
     assert second.lost.wait(DEADLINE_S)
 
 
+@pytest.mark.matrix_except("0")
 @pytest.mark.parametrize("later_revocations", [0, 1024])
 def test_revocation_that_overtakes_the_take_is_noticed(worker, client, relay, later_revocations):
     first, marker, last = worker.take(), worker.take(), worker.take()

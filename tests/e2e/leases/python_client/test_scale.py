@@ -79,6 +79,7 @@ def test_runs_and_jobs_share_a_scheduler_and_a_stream(client):
     await_renewals(leases[1:])
 
 
+@pytest.mark.matrix_except("revoked")
 @pytest.mark.parametrize(
     "refusal",
     [
@@ -103,6 +104,7 @@ def test_runs_share_a_renewal_until_their_creators_token_fails(connect, relay, t
     await_renewals(leases)
 
 
+@pytest.mark.matrix
 def test_runs_share_a_stream_after_their_creators_token_is_revoked(cluster, connect, tenant):
     before, admin = own_threads(), connect("admin")
     token = admin.request("POST", "/v1/tokens", {"name": "temporary", "role": "orchestrator"})
@@ -131,6 +133,7 @@ def test_hung_renewals_of_other_jobs_cost_no_lease(connect, relay, monkeypatch, 
     assert (own_threads() - before)["ringfence-renewal"] <= 4
 
 
+@pytest.mark.matrix_except("tasks")
 @pytest.mark.parametrize(
     "calls", ["use_threads(url)", "asyncio.run(use_tasks(url))"], ids=["threads", "tasks"]
 )
@@ -166,6 +169,7 @@ async def test_waits_leave_connections_for_calls_and_calls_for_renewals(relay, t
         await asyncio.wait(tasks)
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_cleanup_after_many_cancellations_shares_threads(client, relay, tenant, cleanup):
     before, responding = own_threads(), threading.Event()

@@ -50,6 +50,7 @@ def rejected_writes(run):
     return [write for write in run.get_resource(SCOPE).get("writes", []) if write["role"] == "rejected"]
 
 
+@pytest.mark.matrix_except("httpx")
 @pytest.mark.parametrize("library", [httpx, requests])
 def test_a_stale_write_is_reported_with_its_cause(client, run, url, upstream, library):
     auth = ringfence.GatewayAuth(run, url=url, add_key=False)
@@ -63,6 +64,7 @@ def test_a_stale_write_is_reported_with_its_cause(client, run, url, upstream, li
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix_except("group/on-call")
 @pytest.mark.parametrize("resource", [SCOPE, "other/resource"])
 def test_a_run_once_function_is_told_if_it_blocks_its_write(client, run, url, caplog, resource):
     @client.once(resource, "wrap", slot="a")
@@ -83,6 +85,7 @@ def test_wait_outlasts_the_lease_of_another_run(client, run, url, upstream, pool
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("add_key", [False, True])
 def test_a_retry_is_recognized(run, url, upstream, add_key):
     upstream.script(DROP)

@@ -31,6 +31,7 @@ def read_digest(handler):
     return digest.digest()
 
 
+@pytest.mark.matrix_except("requests-file-gateway")
 @pytest.mark.parametrize(
     ("library", "source", "adapter"),
     [

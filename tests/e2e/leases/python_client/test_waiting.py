@@ -88,6 +88,7 @@ def test_proxy_that_fails_a_poll_costs_no_position(client, connect, run, relay, 
     assert held.result() == client.get_lease(queued)["fence"]
 
 
+@pytest.mark.matrix_except("hold_lease")
 @both_kinds
 def test_request_that_polls_alone_replaces_a_lost_poll_in_time(client, connect, run, relay, pool, hold):
     def is_single_poll(request):
@@ -113,6 +114,7 @@ def test_request_that_polls_alone_replaces_a_lost_poll_in_time(client, connect, 
     assert held.result()
 
 
+@pytest.mark.matrix_except("*-hold_lease")
 @both_kinds
 @pytest.mark.parametrize("is_abandoned", [True, False])
 def test_only_a_lost_place_causes_a_warning(client, connect, run, relay, pool, hold, caplog, is_abandoned):
@@ -153,6 +155,7 @@ def test_suspended_waiter_is_told_that_it_has_lost_its_place(client, run, script
     assert process.wait() == 0 and process.stderr.count("lost its place") == 1, process.stderr
 
 
+@pytest.mark.matrix
 def test_waiter_that_is_suspended_at_its_turn_is_told(client, run, script):
     with run.lease(SCOPE):
         wait = "client.run().start().lease('group/on-call', ttl=5, wait=600).acquire()"
@@ -204,6 +207,7 @@ def test_order_survives_the_failure_of_a_node(cluster, client, connect, pool, cl
     assert fences == sorted(fences)
 
 
+@pytest.mark.matrix_except("hold_job")
 @both_kinds
 def test_wait_that_ends_reports_the_conflict(client, run, hold):
     with run.lease(SCOPE) as lease, pytest.raises(ringfence.Conflict) as raised:
@@ -295,6 +299,7 @@ def test_wait_outlasts_the_token_that_created_its_run(client, tenant, run, relay
         assert held.result() == client.get_lease(queued)["fence"]
 
 
+@pytest.mark.matrix_except("hold_lease")
 @both_kinds
 def test_wait_goes_on_alone_if_the_shared_poll_is_rejected(client, connect, run, relay, pool, hold):
     relay.before = lambda request: rejection(403, "forbidden", "forbidden") if request.path == POLL else None

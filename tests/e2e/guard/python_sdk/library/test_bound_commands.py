@@ -140,6 +140,7 @@ def test_an_approval_fits_only_the_route_that_asked(guard, db, name, client_of):
     assert outcomes == ["approval_mismatch", "created", "replayed", "fingerprint_conflict"]
 
 
+@pytest.mark.matrix_except("fastapi_client")
 @pytest.mark.parametrize("client_of", [fastapi_client, flask_client])
 def test_the_only_route_keeps_its_command_and_its_records_outlast_a_second(guard, db, name, client_of):
     client, url = client_of(guard, db, ["/{id}/enable", "/v2/{id}/enable"]), f"/{name}/enable"
@@ -157,6 +158,7 @@ def catching(request):
         return request.headers["X-Account"]
 
 
+@pytest.mark.matrix_except("flask_client-<lambda>1", "fastapi_client-catching")
 @pytest.mark.parametrize(
     ("client_of", "read"),
     [
@@ -182,6 +184,7 @@ def test_a_retry_must_repeat_a_header_that_the_handler_reads(guard, db, name, cl
     assert [post(account, ignore=["X-Account"]) for account in "ab"] == ["created", "replayed"]
 
 
+@pytest.mark.matrix_except("x-card-token")
 @pytest.mark.parametrize("header", ["x-account", "x-card-token"])
 def test_an_approval_binds_a_header_that_the_handler_reads_on_every_replica(db, shared_dsn, name, header):
     def read(request):
@@ -209,6 +212,7 @@ def test_an_approval_binds_a_header_that_the_handler_reads_on_every_replica(db, 
     assert retries == ["replayed", "fingerprint_conflict"]
 
 
+@pytest.mark.matrix_except("flask_client")
 @pytest.mark.parametrize("client_of", [fastapi_client, flask_client])
 def test_a_handler_may_log_all_headers_and_read_those_of_the_caller(guard, db, name, client_of):
     def read(request):

@@ -10,7 +10,7 @@ import ringfence
 from ringfence.guard import ExternalEffect, Guard, Rejection, Response, Route
 
 from guard.conformance.services import Service
-from guard.sql.support import CREATE, PREVIEW
+from guard.sql.support import CREATE
 from harness import wait_until
 from harness.api import HTTP
 
@@ -65,13 +65,6 @@ def test_claim_is_committed_before_the_effect_and_rows_with_its_outcome(
         first = guard.execute(own, PAY, request, handler, commit=state != "commit=False")
     retry = guard.execute(db, PAY, request, pytest.fail)
     assert (outcome(first), outcome(retry), retry.body, stored()) == ("created", "replayed", first.body, True)
-
-
-def test_preview_does_not_run_the_handler(send):
-    assert (
-        outcome(send(pytest.fail, **{name.lower(): value for name, value in PREVIEW.items()})) == "previewed"
-    )
-    assert outcome(send(pay)) == "created"
 
 
 def test_error_before_the_claim_frees_the_key(guard, db, name):

@@ -46,6 +46,7 @@ def test_reseed_without_records_fails_until_that_is_accepted_and_then_warns(post
     assert "no record of a guarded write" in caplog.text
 
 
+@pytest.mark.matrix_except("write")
 @pytest.mark.parametrize("kind", ["write", "preview", "uncommitted"])
 def test_failover_is_recorded_although_the_write_rolls_back(postgres, dsn, name, kind):
     with Guard(dsn, jwks=JWKS) as guard, psycopg.connect(dsn) as db:
@@ -100,3 +101,9 @@ def test_alembic_ignores_only_the_schema_of_the_guard(postgres, dsn):
     with create_engine(url_of(dsn), poolclass=NullPool).connect() as db:
         changes = compare_metadata(MigrationContext.configure(db, opts={"include_schemas": True}), MetaData())
     assert [(change, table.name) for change, table in changes] == [("remove_table", "unused")]
+
+
+@pytest.mark.parametrize("scopes", [[], "item/**", ["item/*"]])
+def test_reseed_rejects_invalid_scopes(guard, name, scopes):
+    with pytest.raises(ringfence.InvalidRequest, match="scopes"):
+        guard.reseed(grant_for(name), scopes)

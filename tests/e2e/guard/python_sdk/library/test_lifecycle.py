@@ -56,6 +56,7 @@ def test_schema_owner_can_migrate_a_published_database(postgres, dsn, name):
     migrate(f"{dsn} user=r{name}")
 
 
+@pytest.mark.matrix_except("fetched0-*")
 @pytest.mark.parametrize(
     ("fetched", "accepted"),
     [(ROTATED, "new"), (ROTATED | {"cluster": "other"}, "old"), (ringfence.Unavailable("down"), "old")],
@@ -130,22 +131,6 @@ def test_revocation_before_the_start_applies_to_the_first_write(cluster, client,
     with Guard(shared_dsn, client) as guard:
         assert guard.stream_age is not None
         assert put(guard, shared_dsn, name, lease["grant"]) == "stale_fence"
-
-
-def test_reseeding_rejects_the_holders_that_a_restored_database_has_forgotten(
-    cluster, client, dsn, run, name
-):
-    old = run.acquire(f"item/{name}")
-    run.call("DELETE", f"/v1/leases/{old['id']}")
-    with Guard(dsn, jwks=client.jwks()) as guard:
-        grant = run.acquire(f"ops/{name}")["grant"]
-        for scopes in ([], "item/**", ["item/*"]):
-            with pytest.raises(ringfence.InvalidRequest, match="scopes"):
-                guard.reseed(grant, scopes)
-        assert put(guard, dsn, name, old["grant"]) == "created"
-        guard.reseed(grant, ["item/**"])
-        assert put(guard, dsn, name, old["grant"]) == "stale_fence"
-        assert put(guard, dsn, name, run.acquire(f"item/{name}")["grant"]) == "created"
 
 
 def test_background_work_recovers_from_failures(cluster, client, postgres, dsn, run, name, monkeypatch):

@@ -223,6 +223,7 @@ def submit(guard, db, name, route, headers, fields):
     return guard.execute(db, route, request, lambda write: None)
 
 
+@pytest.mark.matrix_except("options0-*")
 @pytest.mark.parametrize("field", ["csrfmiddlewaretoken", "csrf_token"])
 @pytest.mark.parametrize(
     ("options", "command"),

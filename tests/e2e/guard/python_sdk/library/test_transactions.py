@@ -98,6 +98,7 @@ async def test_only_a_successful_write_commits_but_every_fence_does(app, name, s
     assert outcome(await put(newer)) == "replayed"
 
 
+@pytest.mark.matrix_except("psycopg-False", "asyncpg-True")
 @pytest.mark.parametrize("already_begun", [False, True])
 async def test_failed_commit_keeps_the_fence(app, name, stored, already_begun):
     older, newer = request_for(name), request_for(name)
@@ -109,6 +110,7 @@ async def test_failed_commit_keeps_the_fence(app, name, stored, already_begun):
     assert (outcome(await app.put(older)), stored()) == ("stale_fence", False)
 
 
+@pytest.mark.matrix_except("psycopg-ROLLBACK", "asyncpg-COMMIT")
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 async def test_statements_after_a_raw_end_of_the_transaction_do_not_commit(app, name, stored, end):
     async def end_and_write():
@@ -135,6 +137,7 @@ ESCAPES = [
 ]
 
 
+@pytest.mark.matrix_except("psycopg", "asyncpg")
 async def test_no_query_writes_after_ending_the_transaction(app, name, stored):
     async def run(queries):
         for query in queries:
@@ -202,6 +205,7 @@ async def test_tuple_with_a_status_is_that_response(app, name, stored):
     assert (await app.put(request, lambda: ("a row", 201))).body == b'["a row", 201]'
 
 
+@pytest.mark.matrix_except("psycopg", "asyncpg")
 async def test_application_rollback_undoes_the_write_but_not_the_fence(app, name, stored):
     older, newer = request_for(name), request_for(name)
     with pytest.raises(ConfigurationError, match="open transaction"):
@@ -214,6 +218,7 @@ async def test_application_rollback_undoes_the_write_but_not_the_fence(app, name
     assert stored()
 
 
+@pytest.mark.matrix_except("psycopg-False", "asyncpg-False")
 @pytest.mark.parametrize("already_begun", first_in_ci(False, True))
 async def test_handler_cannot_write_after_rolling_back_its_admission(app, name, stored, already_begun):
     async def roll_back_and_write():
@@ -229,6 +234,7 @@ async def test_handler_cannot_write_after_rolling_back_its_admission(app, name, 
     assert not stored()
 
 
+@pytest.mark.matrix_except("psycopg-False", "asyncpg-False")
 @pytest.mark.parametrize("already_begun", first_in_ci(False, True))
 async def test_handlers_commit_is_real_and_its_later_work_is_fenced(guard, app, name, stored, already_begun):
     async def commit_and_write(loses_lease):
@@ -245,6 +251,7 @@ async def test_handlers_commit_is_real_and_its_later_work_is_fenced(guard, app, 
         assert (outcome(response), stored()) == (expected, loses_lease)
 
 
+@pytest.mark.matrix_except("psycopg", "asyncpg")
 async def test_handler_that_closes_all_cursors_can_write_but_not_commit_past_the_guard(app, name, stored):
     async def close_and_commit():
         await app.sql("CLOSE ALL")
@@ -286,6 +293,7 @@ async def test_write_takes_three_round_trips_and_updates_no_record(app, name, tm
     assert outcome(await app.put(request_for(f"{name}-last"), find_no_record)) == "created"
 
 
+@pytest.mark.matrix_except("psycopg", "asyncpg")
 async def test_lost_connection_is_an_uncertain_outcome(app, name, stored):
     response = await app.put(
         request_for(name), lambda: app.sql("SELECT pg_terminate_backend(pg_backend_pid())")
@@ -293,6 +301,7 @@ async def test_lost_connection_is_an_uncertain_outcome(app, name, stored):
     assert (response.status, outcome(response), stored()) == (503, "outcome_uncertain", False)
 
 
+@pytest.mark.matrix_except("async-psycopg", "asyncpg")
 @pytest.mark.parametrize("app", ["async-psycopg", "async-session", "asyncpg"], indirect=True)
 async def test_cancellation_rolls_back_and_frees_the_key_but_keeps_the_fence(app, name):
     older, request, written = request_for(name), request_for(name), asyncio.Event()

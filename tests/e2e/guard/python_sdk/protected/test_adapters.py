@@ -131,6 +131,7 @@ def test_only_people_write_without_a_grant(serve, guard, engine, note):
     assert set(response.headers) == {"content-length", "content-type"}
 
 
+@pytest.mark.matrix_except("fastapi_client", "flask_client")
 @ADAPTERS
 def test_a_replay_needs_the_same_query_and_account(serve, guard, engine, note):
     client, headers = serve(guard, engine), note.headers()
@@ -143,6 +144,7 @@ def test_a_replay_needs_the_same_query_and_account(serve, guard, engine, note):
     assert note.text == "a"
 
 
+@pytest.mark.matrix_except("fastapi_client", "flask_client")
 @ADAPTERS
 def test_an_etag_is_never_newer_than_the_content(serve, guard, engine, note):
     client = serve(guard, engine, lambda: note.sql("UPDATE notes SET text = 'person' WHERE id = {id}"))
@@ -154,6 +156,7 @@ def test_an_etag_is_never_newer_than_the_content(serve, guard, engine, note):
     assert "etag" not in client.get(f"{note.path}?deny", headers=READER).headers
 
 
+@pytest.mark.matrix_except("fastapi_client", "flask_client")
 @ADAPTERS
 def test_only_an_agents_read_has_an_etag_and_no_cache_mixes_them_up(serve, guard, engine, note):
     client = serve(guard, engine)

@@ -48,6 +48,7 @@ def write(guard, db, note):
     return write
 
 
+@pytest.mark.matrix_except("async session")
 async def test_a_caught_lock_timeout_can_be_retried_with_the_same_key(write, person, note):
     assert await write(UPDATE) == (503, "busy")
     assert await write(UPDATE, 200) == (503, "busy")
@@ -57,12 +58,14 @@ async def test_a_caught_lock_timeout_can_be_retried_with_the_same_key(write, per
     assert (await write(UPDATE), note.text) == ((200, "created"), "agent")
 
 
+@pytest.mark.matrix_except("psycopg")
 async def test_other_caught_conflicts_are_busy(write):
     # The trigger that stops a slow agent raises the last one.
     for condition in ("deadlock_detected", "serialization_failure", "lock_not_available"):
         assert await write(f"DO $$ BEGIN RAISE {condition}; END $$") == (503, "busy")
 
 
+@pytest.mark.matrix_except("psycopg", "async session")
 async def test_a_handler_keeps_its_own_errors(write, person):
     assert await write(f"{LOCK} NOWAIT") == (422, "own")
     assert await write("LOCK notes NOWAIT") == (422, "own")
@@ -70,6 +73,7 @@ async def test_a_handler_keeps_its_own_errors(write, person):
     assert await write(UPDATE, protected=False) == (422, "own")
 
 
+@pytest.mark.matrix_except("psycopg", "async session")
 async def test_a_caught_rejection_of_a_statement_is_the_response(write, make_note):
     other = make_note()
     for options in ({}, {"status": 200}, {"atomic": True}, {"protected": False}):

@@ -68,6 +68,7 @@ def flask_app(guard, dsn, options, pay):
     return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://notes.test")
 
 
+@pytest.mark.matrix_except("fastapi_app-protected", "flask_app-unprotected")
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("build", [fastapi_app, flask_app])
 def test_a_refund_after_the_read_stops_the_payment(guard, shared_dsn, note, build, route):

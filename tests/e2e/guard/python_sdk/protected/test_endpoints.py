@@ -139,6 +139,7 @@ def test_a_write_needs_a_current_read_and_is_replayed(client, note):
     assert found.headers["ringfence-guard"] == response.headers["ringfence-guard"]
 
 
+@pytest.mark.matrix_except("bare", "flask_on_scoped_session", "django")
 def test_only_a_person_changes_a_row_outside_a_write(client, note):
     query = f"{{ edit(id: {note.id}) {{ text }} }}"
     assert error_of(mutate(client, note, BOT)) == (428, "precondition_required")
@@ -154,6 +155,7 @@ def test_only_a_person_changes_a_row_outside_a_write(client, note):
     assert note.text == "old!!"
 
 
+@pytest.mark.matrix_except("bare")
 def test_a_response_with_errors_counts_only_if_its_handler_has_committed(client, note):
     headers = after_read(client, note)
     for field, arguments, selection in (("edit", "fails: true", "text"), ("atomicEdit", "", "broken")):
@@ -202,6 +204,7 @@ def test_a_body_that_a_server_could_read_differently_is_refused(client, body, he
     assert (response.status_code, response.headers["content-type"]) == (status, "application/problem+json")
 
 
+@pytest.mark.matrix_except("bare")
 def test_discovery_lists_each_write(client):
     routes = client.get(DISCOVERY_PATH).json()["routes"]
     assert [(it["method"], it["path"], it["operation"], it["resource"], it["action"]) for it in routes] == [

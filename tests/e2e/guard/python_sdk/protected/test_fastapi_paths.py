@@ -71,6 +71,7 @@ def is_direct(http, path):
     return "=" in http.get(path, headers=READ).headers[POSITION]
 
 
+@pytest.mark.matrix_except("prefixes0")
 @pytest.mark.parametrize("prefixes", [("/items", "/drafts"), ("/drafts", "/items")])
 def test_each_path_of_a_router_has_its_own_resource(store, router, guard_routers, prefixes):
     guard_routers(app := including(router, *prefixes), direct={PATH: RESOURCE})
@@ -100,6 +101,7 @@ def test_a_handlers_options_and_exclusion_hold_at_each_of_its_paths(store, route
         assert http.post("/v1/items/1/publish", headers=store.headers()).status_code == 403
 
 
+@pytest.mark.matrix_except("prefixes1")
 @pytest.mark.parametrize("prefixes", [["/items"], ["/items", "/drafts"]])
 def test_a_router_that_is_included_twice_afterwards_has_no_direct_read(
     store, router, guard_routers, prefixes, caplog
@@ -126,6 +128,7 @@ def test_a_later_route_is_closed_and_the_others_stay_guarded(store, router, guar
         assert store.put(store.stale_headers()).status_code == 412
 
 
+@pytest.mark.matrix_except("direct0")
 @pytest.mark.parametrize("direct", [{}, {PATH: RESOURCE}, {"/items/{id:int}": RESOURCE}])
 def test_a_convertor_tells_a_key_from_a_slug(guard_routers, direct):
     app = app_with(*(f"{method} /items/{it}" for method in ("GET", "PUT") for it in ("{id:int}", "{slug}")))

@@ -4,6 +4,7 @@ import json
 from typing import Annotated
 
 import fastapi
+import pytest
 from ringfence.guard import Guard
 from ringfence.testing import local_grants
 
@@ -26,6 +27,7 @@ def readers(client, note, headers):
     return shown
 
 
+@pytest.mark.matrix_except("fastapi_client", "flask_client")
 @ADAPTERS
 def test_only_the_writers_account_gets_the_response(serve, guard, engine, note):
     client, headers = serve(guard, engine), note.headers()

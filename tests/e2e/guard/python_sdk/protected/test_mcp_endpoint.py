@@ -155,6 +155,7 @@ async def test_a_tool_needs_a_current_read_and_its_replay_reaches_the_client(ser
             assert (text, response.headers["ringfence-outcome"], note.text) == ("bot", outcome, "bot")
 
 
+@pytest.mark.matrix_except("async, newest")
 async def test_an_agent_changes_no_row_through_another_tool(service, note):
     async with connect(service, "bot") as call:
         headers = await after_read(call, note)
@@ -163,6 +164,7 @@ async def test_an_agent_changes_no_row_through_another_tool(service, note):
         assert note.text == "old"
 
 
+@pytest.mark.matrix_except("async, newest")
 async def test_a_write_that_asks_its_client_fails_instead_of_waiting(service, note):
     async with connect(service, "bot") as call:
         text, response = await call("ask", await after_read(call, note))

@@ -192,13 +192,7 @@ def observe(store, application):
         return seen, store.rows(), list(application.trace)
 
 
-@pytest.mark.matrix_except(
-    "session needs a user-*",
-    "*session*-router",
-    "*decorator*-decorator",
-    "route class-router",
-    "telemetry-decorator",
-)
+@pytest.mark.matrix_except("session needs a user-*", "async session-router")
 @pytest.mark.parametrize("guard", ["router", "decorator"])
 @pytest.mark.parametrize("case", CASES)
 def test_people_get_the_same_responses_rows_and_hooks_and_agents_can_write(store, case, guard):

@@ -117,6 +117,7 @@ each_adapter = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.matrix_except("fastapi")
 @each_adapter
 def test_a_read_is_direct_only_if_it_queries_every_table(guard, note, build, adapter, caplog):
     def is_direct(path, query):
@@ -191,6 +192,7 @@ def failing_reads(guard, fails):
     return mock.patch.object(guard._readers, "rows", rows)
 
 
+@pytest.mark.matrix_except("flask")
 @each_adapter
 def test_a_404_is_a_direct_read_only_if_the_resource_has_no_row(guard, note, build, adapter):
     http = build(adapter, guard, note, lambda: None)
@@ -208,6 +210,7 @@ def test_a_404_is_a_direct_read_only_if_the_resource_has_no_row(guard, note, bui
         assert "=" not in read()
 
 
+@pytest.mark.matrix_except("fastapi", "flask")
 @each_adapter
 def test_a_direct_read_has_the_version_from_before_the_middleware(guard, note, build, adapter):
     http, before = build(adapter, guard, note, lambda: note.sql(EDIT)), note.etag.strip('"')
@@ -219,6 +222,7 @@ def test_a_direct_read_has_the_version_from_before_the_middleware(guard, note, b
     assert header.startswith(f"{note.resource}=") and ";" not in header
 
 
+@pytest.mark.matrix_except("starlette")
 @each_adapter
 def test_a_response_names_its_resource_only_on_a_route_that_declares_it(guard, note, build, adapter, caplog):
     http = build(adapter, guard, note, lambda: None)

@@ -55,6 +55,7 @@ def test_a_success_counts_only_with_changes_after_a_commit(fresh):
     assert results == [CREATED, CREATED, CREATED, REFUSED]
 
 
+@pytest.mark.matrix_except("psycopg", "async session")
 @pytest.mark.anyio
 async def test_a_persons_commits_are_counted_on_each_driver(db, note):
     async def commit(query):
@@ -77,6 +78,7 @@ async def test_a_persons_commits_are_counted_on_each_driver(db, note):
         assert noted
 
 
+@pytest.mark.matrix_except("fastapi", "flask")
 @pytest.mark.parametrize("stack", STACKS)
 def test_a_persons_request_closes_the_route_before_any_agent_is_hurt(store, stack):
     def edit_and_log(db, second):

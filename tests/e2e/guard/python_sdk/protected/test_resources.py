@@ -15,6 +15,7 @@ from .test_adapters import ADAPTERS, OPTIONS, READER, fastapi_client
 RESOURCE = "ringfence-resource"
 
 
+@pytest.mark.matrix_except("starlette_client")
 @ADAPTERS
 def test_every_version_comes_with_its_resource(serve, guard, engine, note, monkeypatch):
     # A rejection about positions lists its resources in the body instead.

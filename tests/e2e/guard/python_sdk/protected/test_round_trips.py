@@ -94,7 +94,7 @@ def round_trips_of_a_write(store, counter):
     return counter.round_trips - before
 
 
-@pytest.mark.matrix_except("*-session", "one statement-*")
+@pytest.mark.matrix_except("one statement-psycopg", "a real commit-session", "a checkpoint-session")
 @pytest.mark.parametrize("driver", ["session", "async", "psycopg"])
 @pytest.mark.parametrize(
     ("steps", "options", "expected"),

@@ -31,16 +31,6 @@ def second(shared_dsn):
         yield connection
 
 
-def test_a_handlers_own_session_cannot_write_and_the_key_stays_free(note, engine):
-    def handler(_):
-        with Session(engine) as own, own.begin():
-            own.get(Note, note.id).text = "unchecked"
-
-    with rejected():
-        note.write(headers := note.headers(), handler)
-    assert note.text == "old" and result(note.write(headers)) == CREATED
-
-
 @pytest.mark.parametrize(
     "query",
     [

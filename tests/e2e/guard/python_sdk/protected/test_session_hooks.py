@@ -22,6 +22,7 @@ def commit_price(db, _):
     db.commit()
 
 
+@pytest.mark.matrix_except("fastapi-False", "flask-False")
 @pytest.mark.parametrize("atomic", first_in_ci(False, True))
 @pytest.mark.parametrize("stack", STACKS)
 def test_only_a_successful_write_commits_a_charge_and_runs_its_hooks(store, stack, atomic):
@@ -168,6 +169,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.matrix_except("async", "flask")
 @pytest.mark.parametrize("stack", STACKS)
 def test_a_change_in_a_second_session_is_rejected_and_never_commits(store, stack):
     def handler(db, second):

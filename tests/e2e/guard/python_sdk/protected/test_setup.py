@@ -23,6 +23,7 @@ from ..library.support import JWKS, grant_for, url_of
 from .support import SCHEMA, agent_of, result
 
 
+@pytest.mark.matrix_except("psycopg")
 @pytest.mark.parametrize("driver", ["asyncpg", "psycopg", pytest.param("psycopg2", marks=pytest.mark.matrix)])
 def test_the_schema_is_installed_in_alembics_transaction(dsn, postgres, driver):
     def upgrade(connection):

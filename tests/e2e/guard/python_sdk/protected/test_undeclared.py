@@ -134,6 +134,7 @@ def look_up(client, grant, path, method="POST", keys=()):
     return response.json() if response.headers.get("ringfence-outcome") == "lookup" else None
 
 
+@pytest.mark.matrix_except("starlette_client")
 @ADAPTERS
 def test_only_refused_routes_answer_lookups(serve, shared_dsn, session, note):
     guard, calls = Guard(shared_dsn, agent=agent, unguarded=LISTED), []
@@ -148,6 +149,7 @@ def test_only_refused_routes_answer_lookups(serve, shared_dsn, session, note):
         assert look_up(client, grant, "/missing") is None
 
 
+@pytest.mark.matrix_except("fastapi_client", "flask_client")
 @ADAPTERS
 def test_a_lookup_on_a_refused_route_holds_for_a_replica_that_guards_it(serve, shared_dsn, session, note):
     guard = Guard(shared_dsn, agent=agent)
@@ -192,6 +194,7 @@ def test_a_mounted_application_answers_behind_its_own_login(shared_dsn, session,
         assert look_up(client, grant, "/v2/login") is None
 
 
+@pytest.mark.matrix_except("fastapi_client", "flask_client")
 @ADAPTERS
 def test_undeclared_routes_are_closed_by_default(serve, guard, session):
     with serve(guard, session, []) as client:
@@ -199,6 +202,7 @@ def test_undeclared_routes_are_closed_by_default(serve, guard, session):
         assert client.post("/other/archive", headers=ANN).is_success
 
 
+@pytest.mark.matrix_except("fastapi_client", "flask_client")
 @ADAPTERS
 def test_without_an_agent_function_the_headers_decide(serve, shared_dsn, session):
     client = serve(Guard(shared_dsn), session, [])
