@@ -15,7 +15,7 @@ import { checkDatabase } from "./database/setup.js";
 import { callAlone } from "./database/transactions.js";
 import { Accounts } from "./route/accounts.js";
 import { Lookups } from "./route/lookup.js";
-import { tagRequests } from "./route/request-marks.js";
+import { tagRequests } from "./route/request-tags.js";
 import { UndeclaredRoutes } from "./route/undeclared.js";
 import { Engine } from "./write/engine.js";
 import type { Settings } from "./write/execution.js";

@@ -17,7 +17,7 @@ import { Dispatcher } from "./endpoint/dispatcher.js";
 import type { EndpointOptions } from "./endpoint/operation.js";
 import { ReadPositions } from "./protection/positions.js";
 import type { Rejection } from "./common/rejection.js";
-import { RequestMark } from "./route/request-marks.js";
+import { RequestTag } from "./route/request-tags.js";
 import type { GuardRequest } from "./route/request.js";
 import { type GuardResponse, type HandlerResult, asResult } from "./common/response.js";
 import {
@@ -209,7 +209,7 @@ export class RouteTable<Context = void> {
   isPerson(headers: RequestHeaders, context: Context): boolean {
     const isPerson = this.guard.accounts.isPerson(headers, context);
     // This spares each of the handler's statements a call of `agent`.
-    if (isPerson) RequestMark.find(context)?.end();
+    if (isPerson) RequestTag.find(context)?.end();
     return isPerson;
   }
 
@@ -223,7 +223,7 @@ export class RouteTable<Context = void> {
     context: Context,
   ): Promise<GuardResponse | undefined> {
     if (!request.response) throw new TypeError("`admitPerson` must see the response; set `request.response`");
-    this.countCommits(endpoint, RequestMark.find(context) ? context : request.response.req);
+    this.countCommits(endpoint, RequestTag.find(context) ? context : request.response.req);
     const claim = await this.claimForPerson(endpoint, request, context);
     if (typeof claim !== "function") return claim;
     endWithResponse(request.response, this.guard.engine.settings.maxResponseBytes, claim);

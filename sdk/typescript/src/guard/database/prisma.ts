@@ -5,7 +5,7 @@
  */
 import { debugGuard } from "../common/diagnostics.js";
 import { loadedModules } from "../common/modules.js";
-import { type Tag, activeMark } from "./marks.js";
+import { type Tag, activeTag } from "./tags.js";
 
 interface Loader {
   constructor: new (options: object) => Loader;
@@ -57,7 +57,7 @@ export function separateBatches(client: object): void {
 
   const { request } = prototype;
   prototype.request = function (query) {
-    const tag = activeMark();
+    const tag = activeTag();
     if (!tag) return request.call(this, query);
 
     if (!loaders.has(tag)) loaders.set(tag, new Map());

@@ -3,7 +3,7 @@ import type { ClientBase, Pool, PoolClient } from "pg";
 import { logError } from "../../common/log.js";
 import { debugGuard } from "../common/diagnostics.js";
 import { unnamed, withoutLeftovers } from "./leftovers.js";
-import { withTag } from "./marks.js";
+import { withTag } from "./tags.js";
 import { overlay, poolView } from "./pool.js";
 import { separateBatches } from "./prisma.js";
 import { type Send, withConventions } from "./queries.js";

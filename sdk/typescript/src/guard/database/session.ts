@@ -8,7 +8,7 @@ import { literal } from "./calls.js";
 import { CommitGroup } from "./commit-group.js";
 import { asRejection, isFailedNowait, isServerError, isSetupError, raisedRefusal } from "./database.js";
 import { Listeners, unnamed } from "./leftovers.js";
-import { keepContext, withTag } from "./marks.js";
+import { keepContext, withTag } from "./tags.js";
 import { overlay, sharedConnection } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
 import { asRole } from "./roles.js";

@@ -4,12 +4,12 @@ import { header } from "../common/headers.js";
 import { checkNames, checkRange } from "../common/options.js";
 import { Rejection } from "../common/rejection.js";
 import { type GuardResponse, type HandlerResult, encodeRejection } from "../common/response.js";
-import { activeMark } from "../database/marks.js";
+import { activeTag } from "../database/tags.js";
 import { isRead } from "../protection/caching.js";
 import { isAgentRead } from "../route/accounts.js";
 import { declaresBody, readBody } from "../route/body.js";
 import { type Declaration, type Services, serveWrite, writePipeline } from "../route/pipeline.js";
-import { RequestMark } from "../route/request-marks.js";
+import { RequestTag } from "../route/request-tags.js";
 import type { GuardRequest } from "../route/request.js";
 import { type PublishedRoute, WRITE_KINDS, pathOf, publish, templateOf } from "../route/route.js";
 import { type RequestHead, isWrite, notePassage, refusePreview } from "../route/undeclared.js";
@@ -95,8 +95,8 @@ export class Dispatcher<Context extends object> {
 
       const rejection = "unguarded" in operation && refusePreview(headers);
       if (rejection) throw rejection;
-      if ("unguarded" in operation) RequestMark.find(context)?.end();
-      else RequestMark.find(context)?.outlastDisconnection();
+      if ("unguarded" in operation) RequestTag.find(context)?.end();
+      else RequestTag.find(context)?.outlastDisconnection();
       notePassage(context, "admitted");
       return undefined;
     } catch (error) {
@@ -134,8 +134,8 @@ export class Dispatcher<Context extends object> {
     if (isRead(request.method)) throw writeByGet(name);
     const { route, options } = this.#describe(request.method, name, rest);
     const run = () => {
-      // The framework's later handlers restore the request's mark, which must then stand for the handler's.
-      RequestMark.find(context)?.delegate(activeMark());
+      // The framework's later handlers restore the request's tag, which must then stand for the handler's.
+      RequestTag.find(context)?.delegate(activeTag());
       notePassage(context, "admitted");
       return handler();
     };

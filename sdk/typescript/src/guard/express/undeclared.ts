@@ -9,10 +9,10 @@ import { type Route, answerIfUndeclared, isGuarded, routerOf } from "./lookups.j
 import { sendResponse } from "../common/held.js";
 import { ownerOf } from "../common/modules.js";
 import { encodeRejection } from "../common/response.js";
-import { withTag } from "../database/marks.js";
+import { withTag } from "../database/tags.js";
 import { lookupMethods } from "../route/lookup.js";
 import { RefusedLookups } from "../route/refused-lookups.js";
-import { RequestMark } from "../route/request-marks.js";
+import { RequestTag } from "../route/request-tags.js";
 import { pathOf, templateOf } from "../route/route.js";
 import {
   NOT_SERVED,
@@ -52,7 +52,7 @@ export function checkUndeclared(app: IRouter, undeclared: UndeclaredRoutes): voi
   const entry = app as unknown as { handle: Handler };
   const { handle } = entry;
   entry.handle = (req, res, next) => {
-    RequestMark.of(req, req, res).claim(undeclared, req);
+    RequestTag.of(req, req, res).claim(undeclared, req);
     const outer = visits.get(req) ?? [];
     visits.set(req, [...outer, { app, undeclared, url: req.url }]);
     if (!next) {
@@ -97,7 +97,7 @@ function patchLayers(layer: object | undefined): void {
       }
     }
     // Each layer sets the tag again, because middleware can call `next` in another request's context.
-    return withTag(RequestMark.find(req), () => handle.call(this, req, res, next));
+    return withTag(RequestTag.find(req), () => handle.call(this, req, res, next));
   };
 }
 

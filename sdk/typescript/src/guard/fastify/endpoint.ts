@@ -3,8 +3,8 @@ import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
 import { sendResponse } from "../common/held.js";
 import type { Dispatcher } from "../endpoint/dispatcher.js";
 import { ResponseWatch } from "../endpoint/streams.js";
-import { withTag } from "../database/marks.js";
-import { RequestMark } from "../route/request-marks.js";
+import { withTag } from "../database/tags.js";
+import { RequestTag } from "../route/request-tags.js";
 import { rootOf, wrapHandlers } from "./patches.js";
 import { send } from "./reply.js";
 import { describeRequest } from "./request.js";
@@ -20,7 +20,7 @@ export function wrapEndpoint(
     const run = () => handler(request, reply);
     if (withoutSlash(request.routeOptions.url) !== withoutSlash(path)) return run();
     // A hook can call `done` in another request's context.
-    return withTag(RequestMark.find(request), () =>
+    return withTag(RequestTag.find(request), () =>
       dispatcher.isForAgent(request, request) ? serve(dispatcher, request, reply, run) : run(),
     );
   });

@@ -4,8 +4,8 @@
  */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
 import { encodeRejection } from "../common/response.js";
-import { withTag } from "../database/marks.js";
-import { RequestMark } from "../route/request-marks.js";
+import { withTag } from "../database/tags.js";
+import { RequestTag } from "../route/request-tags.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
 import { prependHook, rootOf, wrapHandlers } from "./patches.js";
 import { send } from "./reply.js";
@@ -15,7 +15,7 @@ export const DECLARED = Symbol("ringfence.declared");
 
 export function checkUndeclared(app: FastifyInstance, undeclared: UndeclaredRoutes): void {
   prependHook(rootOf(app), (request: FastifyRequest, reply: FastifyReply, done: () => void) =>
-    withTag(RequestMark.of(request.raw, request, reply.raw).claim(undeclared, request), done),
+    withTag(RequestTag.of(request.raw, request, reply.raw).claim(undeclared, request), done),
   );
 
   wrapHandlers(rootOf(app), (handler) => (request, reply) => {
@@ -24,6 +24,6 @@ export function checkUndeclared(app: FastifyInstance, undeclared: UndeclaredRout
     const rejection = isUndeclared && undeclared.check(request, request);
     if (rejection) return void send(reply, encodeRejection(rejection));
     // A hook can call `done` in another request's context.
-    return withTag(RequestMark.find(request), () => handler(request, reply));
+    return withTag(RequestTag.find(request), () => handler(request, reply));
   });
 }

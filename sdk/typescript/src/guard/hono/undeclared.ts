@@ -5,9 +5,9 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Context, Env, Hono, MiddlewareHandler } from "hono";
 import { Rejection } from "../common/rejection.js";
-import { withTag } from "../database/marks.js";
+import { withTag } from "../database/tags.js";
 import { LOOKUP_HEADER } from "../route/lookup.js";
-import { RequestMark } from "../route/request-marks.js";
+import { RequestTag } from "../route/request-tags.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
 import { type Matches, routeOf, withMatcher } from "./lookups.js";
 
@@ -58,7 +58,7 @@ export function checkUndeclared<E extends Env>(
       outgoing?: ServerResponse;
     };
     const headers = incoming?.headers ?? Object.fromEntries(request.headers);
-    const tag = RequestMark.of(
+    const tag = RequestTag.of(
       incoming ?? request,
       { method: request.method, url: request.url, headers },
       outgoing,
@@ -78,7 +78,7 @@ export function checkUndeclared<E extends Env>(
 }
 
 /** Each handler sets the tag again, because middleware can call `next` in another request's context. */
-function taggedChain([handlers, ...values]: Matches, tagOf: (c: Context) => RequestMark): Matches {
+function taggedChain([handlers, ...values]: Matches, tagOf: (c: Context) => RequestTag): Matches {
   const chain = handlers.map(([[handler, declaration], params]): Matches[0][number] => {
     const tagged: MiddlewareHandler = (c, next) =>
       withTag(tagOf(c), () => (handler as MiddlewareHandler)(c, next));

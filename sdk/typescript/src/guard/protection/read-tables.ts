@@ -2,7 +2,7 @@
  * Compares the statements of a direct read with the tables of its resource. A read that omits a join table would hide
  * a row that a person has added, and the next write would erase it.
  */
-import { RequestMark } from "../route/request-marks.js";
+import { RequestTag } from "../route/request-tags.js";
 import type { Engine } from "../write/engine.js";
 
 /** The resources of several tables. */
@@ -20,7 +20,7 @@ export function tableCheck(engine: Engine, families: Family[], request: object):
     const tables = Object.entries(
       families.find(({ pattern }) => new RegExp(pattern).test(shown))?.tables ?? {},
     );
-    const text = [...(RequestMark.find(request)?.statements ?? [])].join("\n");
+    const text = [...(RequestTag.find(request)?.statements ?? [])].join("\n");
     const unread = tables.filter(([, names]) => !hasAny(text, names)).map(([table]) => table);
     // With another driver or an SQL function, the guard sees no table, and only the declaration counts.
     if (unread.length === 0 || unread.length === tables.length) return true;

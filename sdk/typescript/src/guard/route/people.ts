@@ -11,14 +11,14 @@ import type { Step } from "../database/batch.js";
 import { call } from "../database/calls.js";
 import { CommitCount } from "../database/commit-count.js";
 import { asRejection, isOutage } from "../database/database.js";
-import { withTag } from "../database/marks.js";
+import { withTag } from "../database/tags.js";
 import { DEADLINE_MS, callAlone } from "../database/transactions.js";
 import { type Refusal, type StoredResult, rejectionFor } from "../database/verdict.js";
 import type { Guard } from "../guard.js";
 import { encodeBusinessKey } from "../write/attempt.js";
 import { storedResponse } from "../write/records.js";
 import { readCommand } from "./command.js";
-import { RequestMark } from "./request-marks.js";
+import { RequestTag } from "./request-tags.js";
 import type { GuardRequest } from "./request.js";
 import { type EffectRouteOptions, validResourceOf } from "./route.js";
 
@@ -44,7 +44,7 @@ export class People {
 
   /** Records the route if the request commits twice. The request neither waits for that nor fails with it. */
   countCommits(route: string, request: unknown): void {
-    const tag = RequestMark.find(request);
+    const tag = RequestTag.find(request);
     if (!tag || this.#noted.has(route)) return;
     tag.commits = new CommitCount(() => void withTag(undefined, () => this.#note(route)));
   }
@@ -96,7 +96,8 @@ export class People {
     }
 
     if (verdict.verdict === "refused") return encodeRejection(rejectionFor(verdict));
-    if (verdict.verdict === "permitted") return (response) => this.#end(verdict, response, options.storeResponse);
+    if (verdict.verdict === "permitted")
+      return (response) => this.#end(verdict, response, options.storeResponse);
     const { status, headers, body, outcome } = verdict;
     return withOutcome({ status, headers: sentHeaders(headers), body: Buffer.from(body, "base64") }, outcome);
   }

@@ -15,7 +15,7 @@ import { furtherOf } from "./further.js";
 import { HeaderReads } from "./header-reads.js";
 import { GUARD_HEADER } from "./lookup.js";
 import { type PositionOptions, independenceOf } from "./position-options.js";
-import { RequestMark } from "./request-marks.js";
+import { RequestTag } from "./request-tags.js";
 import type { GuardRequest } from "./request.js";
 import { namingResource, rejectionResponse } from "./responses.js";
 import {
@@ -120,7 +120,7 @@ export async function serveWrite<Command, Context>(
       protection: isProtected(options) || undefined,
       atomic: options.atomic,
       undecidedRoute,
-      endTag: (RequestMark.find(context) ?? RequestMark.find(request.response?.req))?.end,
+      endTag: (RequestTag.find(context) ?? RequestTag.find(request.response?.req))?.end,
       account,
       request: context,
       resource: operation?.resource ?? resourceOf(request.params, options),

@@ -6,7 +6,7 @@ import { FinalRejection, Rejection } from "../common/rejection.js";
 import { type GuardResponse, encodeRejection, withOutcome } from "../common/response.js";
 import { resultOf } from "../database/calls.js";
 import { asRejection } from "../database/database.js";
-import { type Tag, withTag } from "../database/marks.js";
+import { type Tag, withTag } from "../database/tags.js";
 import type { Committer } from "../database/session.js";
 import type { Attempt } from "./attempt.js";
 import type { Outcome, Settings } from "./execution.js";

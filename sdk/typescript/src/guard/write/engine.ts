@@ -17,7 +17,7 @@ import {
   isOutage,
   provesRollback,
 } from "../database/database.js";
-import { withTag } from "../database/marks.js";
+import { withTag } from "../database/tags.js";
 import { RequestDatabases } from "../database/request-databases.js";
 import { DEADLINE_MS, type OwnTransaction, callAlone, inBatches } from "../database/transactions.js";
 import type { Attempt } from "./attempt.js";

@@ -3,7 +3,7 @@ import { HandlerMisuse } from "../common/held.js";
 import type { GuardResponse } from "../common/response.js";
 import { asRejection, isLockTimeout, isUnguardedChange } from "../database/database.js";
 import { Join } from "../database/join.js";
-import { type Tag, withTag } from "../database/marks.js";
+import { type Tag, withTag } from "../database/tags.js";
 import type { Session } from "../database/session.js";
 import type { Attempt } from "./attempt.js";
 import type { Engine } from "./engine.js";

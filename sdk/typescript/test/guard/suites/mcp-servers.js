@@ -150,7 +150,7 @@ export default function mcpServers() {
     const before = t.mock.fn(
       () => undefined,
       async (_request, context) => {
-        void context.mcpReq.send({ method: "ping" }).catch(() => undefined);
+        void context.mcpReq.send({ method: "ping" }, { signal: t.signal }).catch(() => undefined);
         // Only the guard's deadline can end this call. It starts when the server sends the ping.
         const deadline = await until("the deadline has started", () =>
           timers.mock.calls.find(({ stack }) => stack.stack.includes("withDeadline")),

@@ -9,7 +9,7 @@ import type { Pool } from "pg";
 import { configureBluebird } from "../database/bluebird.js";
 import type { CommitCount } from "../database/commit-count.js";
 import { isUnguardedChange } from "../database/database.js";
-import { type Tag, patchDrivers, withTag } from "../database/marks.js";
+import { type Tag, patchDrivers, withTag } from "../database/tags.js";
 import { patchPrisma } from "../database/prisma.js";
 import { explainFailure } from "./failed-reads.js";
 import { type RequestHead, type UndeclaredRoutes, isWrite } from "./undeclared.js";
@@ -19,14 +19,14 @@ type Emit = (this: unknown, event: string | symbol, ...parameters: unknown[]) =>
 /** A WebSocket can send any number. */
 const MAX_STATEMENTS = 1000;
 
-const byRequest = new WeakMap<object, RequestMark>();
+const byRequest = new WeakMap<object, RequestTag>();
 /** The open guards of the process. */
 const guards = new Set<UndeclaredRoutes>();
 /** The pools of the guards that have not seen a request yet. */
 const starting = new Set<Pool>();
 let areServersPatched = false;
 
-export class RequestMark implements Tag {
+export class RequestTag implements Tag {
   /** The tagged statements, which show whether a direct read has read every table of its resource. */
   readonly statements = new Set<string>();
   /** The framework's request for each guard that serves it. */
@@ -44,17 +44,17 @@ export class RequestMark implements Tag {
   ) {}
 
   /** `raw` is the server's request. Without a `response`, the tag lasts until `end`. */
-  static of(raw: object, { method, url, headers }: RequestHead, response?: ServerResponse): RequestMark {
+  static of(raw: object, { method, url, headers }: RequestHead, response?: ServerResponse): RequestTag {
     // An application can load a driver between its guard's start and its first request.
     for (const pool of starting) patchLibraries(pool);
     starting.clear();
 
-    if (!byRequest.has(raw)) byRequest.set(raw, new RequestMark({ method, url, headers }, raw, response));
+    if (!byRequest.has(raw)) byRequest.set(raw, new RequestTag({ method, url, headers }, raw, response));
     return byRequest.get(raw)!;
   }
 
   /** Returns the tag of a server's or a framework's request. */
-  static find(request: unknown): RequestMark | undefined {
+  static find(request: unknown): RequestTag | undefined {
     return byRequest.get(request as object);
   }
 
@@ -142,11 +142,7 @@ function patchServer(server: object): void {
     if ((event !== "request" && event !== "upgrade") || guards.size === 0) return dispatch();
 
     const [request, output] = parameters as [IncomingMessage, unknown];
-    const tag = RequestMark.of(
-      request,
-      request,
-      event === "request" ? (output as ServerResponse) : undefined,
-    );
+    const tag = RequestTag.of(request, request, event === "request" ? (output as ServerResponse) : undefined);
     if (event === "upgrade") tagEvents(output as Duplex, tag);
     return withTag(tag, dispatch);
   };

@@ -52,7 +52,7 @@ export function withTag<T>(tag: Tag | undefined, work: () => T): T {
 }
 
 /** Returns the tag that a statement would get now. */
-export function activeMark(): Tag | undefined {
+export function activeTag(): Tag | undefined {
   const tag = tags.getStore();
   return tag?.isSet() ? tag : undefined;
 }
@@ -102,7 +102,7 @@ function connect(_target: object, parameters: unknown[], original: Send): unknow
 function query(client: object, [given, ...rest]: unknown[], original: Send): unknown {
   // The driver has its own error for a missing query.
   if (!given) return original(given, ...rest);
-  const [config, tag] = [given as string | Config, activeMark()];
+  const [config, tag] = [given as string | Config, activeTag()];
   const onError = tag?.onError;
 
   if (typeof config !== "string") {
