@@ -1,6 +1,6 @@
 //! The additions to a lease's grant: the tenant's policy, a job's private scope, and the decision about a gateway write.
-use super::{app::App, write_grant::WriteGrant};
-use ringfence_core::{Now, PolicyEvaluator, RuleExtent, State, outcome::GrantedLease};
+use super::app::App;
+use ringfence_core::{Now, PolicyEvaluator, RuleExtent, State, WriteGrant, outcome::GrantedLease};
 use ringfence_protocol::{
     LeaseId, Timestamp,
     api::{Lease, Policies},
@@ -104,11 +104,10 @@ impl GrantInput {
 
     /// Returns the claims to sign. They differ from `claims` only for a gateway write.
     pub(super) fn final_claims<'a>(&self, claims: &'a GrantPayload) -> Cow<'a, GrantPayload> {
-        let mut claims = Cow::Borrowed(claims);
-        if let Some(changes) = &self.of_write {
-            changes.apply(claims.to_mut());
+        match &self.of_write {
+            Some(grant) => Cow::Owned(grant.claims(claims.clone())),
+            None => Cow::Borrowed(claims),
         }
-        claims
     }
 
     fn policies<'a>(&'a self, state: &'a State) -> Option<&'a Policies> {

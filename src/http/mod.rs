@@ -33,7 +33,6 @@ mod routes;
 mod signing;
 mod statements;
 mod upgrade;
-mod write_grant;
 
 pub use crate::config::limits::Limits;
 pub use app::{App, Settings, SettingsError};

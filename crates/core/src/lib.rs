@@ -69,7 +69,7 @@ pub use format::DecodeError;
 pub use freeze::command::{FreezeExtent, FreezeRequest, UnfreezeRequest};
 pub use gateway::command::{GatewayRequest, WriteIds};
 pub use gateway::{
-    operation_request,
+    WriteGrant, operation_request,
     undo::history::{ObjectWrite, job_history},
 };
 pub use job::command::{Continuation, JobRequest, NewJob, Takeover, Unapplied};

@@ -17,9 +17,11 @@ mod results;
 mod run_state;
 mod transparent;
 pub(crate) mod undo;
+mod write_grant;
 
 pub use claim::operation_request;
 pub(crate) use transparent::is_related;
+pub use write_grant::WriteGrant;
 
 use crate::{
     access::{RequestContext, Subject},

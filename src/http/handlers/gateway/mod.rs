@@ -13,12 +13,13 @@ use crate::{
         middleware::auth,
         response::{ApiError, ApiResponse},
         signing, statements,
-        write_grant::WriteGrant,
     },
     ids,
     raft::Unavailable,
 };
-use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation};
+use ringfence_core::{
+    Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation, WriteGrant,
+};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
     gateway::{
@@ -158,18 +159,18 @@ async fn add_grant(call: &Call, status: &mut GatewayStatus) -> Result<(), ApiErr
     let guard = status.guard.as_ref();
     let read = call.read(Consistency::Linearizable, |state, _, now| {
         let grant = |changes| Some(GrantInput::read(state, executor.lease, now)?.for_write(changes));
-        let of_copy = grant(status.fence.map(|_| WriteGrant::of_copy(state, operation, guard)));
+        let of_send = grant(status.fence.map(|_| WriteGrant::of_send(state, operation, guard)));
         let of_lookup = guard.and_then(|guard| grant(Some(WriteGrant::of_lookup(operation, guard)?)));
-        Ok(([of_copy, of_lookup], state.guarded_attempt(operation.id).is_some()))
+        Ok(([of_send, of_lookup], state.guarded_attempt(operation.id).is_some()))
     });
     let ((grants, has_say), _) = read.await.map_err(|_| Unavailable::Uncertain)?;
 
     // A guard that has a say in the approval can read the compact form.
     let mut issuer = call.issuer();
     issuer.compact |= has_say;
-    let [of_copy, of_lookup] =
+    let [of_send, of_lookup] =
         grants.map(|grant| grant.map(|it| signing::sign_grant(&issuer, &it)).transpose());
-    (status.token, status.lookup_grant) = (of_copy?, of_lookup?);
+    (status.token, status.lookup_grant) = (of_send?, of_lookup?);
     Ok(())
 }
 

@@ -133,14 +133,12 @@ impl State {
     }
 
     /// Whether the start of an unfinished write was counted against a budget.
-    #[must_use]
-    pub fn is_counted(&self, id: OperationId) -> bool {
+    pub(crate) fn is_counted(&self, id: OperationId) -> bool {
         self.gateway.call(id).is_some_and(|call| !call.charges.is_empty())
     }
 
     /// Returns the tenant's policy without the approval of those rules on whose budget a write has started.
-    #[must_use]
-    pub fn policies_within_budget(&self, operation: &Operation) -> Option<Policies> {
+    pub(crate) fn policies_within_budget(&self, operation: &Operation) -> Option<Policies> {
         let charges = &self.gateway.call(operation.id)?.charges;
         let mut policies = self.policies(&operation.tenant)?.clone();
         let is_charged = |rule: &PolicyRule| {

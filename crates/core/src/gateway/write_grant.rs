@@ -1,21 +1,28 @@
 //! The grant of one gateway write, which states what the cluster has decided by itself. It goes only to the upstream.
 //!
 //! A guard cannot count a budget, and does not know every reason for which policy holds a gateway write.
-use ringfence_core::{RuleExtent, RulesOfGrant, State};
+use crate::{
+    operation::policy::grant_rules::{RuleExtent, RulesOfGrant},
+    state::State,
+};
+use alloc::{boxed::Box, collections::BTreeSet, format, vec::Vec};
+use core::slice;
 use ringfence_protocol::{
     Action, Fence, Mode, Scope,
     api::{Actions, Operation, Policies, WriteSetEntry},
     claims::{GrantPayload, GrantRule, GrantScope},
     gateway::GuardedAttempt,
 };
-use std::{collections::BTreeSet, slice};
 
 /// The changes that make a lease's grant that of one gateway request.
 #[derive(Debug)]
-pub(crate) enum WriteGrant {
-    /// A copy of the write, with the private scope through which a lookup can fence it out.
-    Copy(Option<Decision>, Option<Scope>),
-    /// A lookup. It has only private scopes, so its fence supersedes the earlier copies and nothing else.
+pub struct WriteGrant(Purpose);
+
+#[derive(Debug)]
+enum Purpose {
+    /// A send of the write, with the private scope through which a lookup can fence it out.
+    Send(Option<Decision>, Option<Scope>),
+    /// A lookup. It has only private scopes, so its fence supersedes the earlier sends and nothing else.
     Lookup(Fence, Vec<Scope>),
 }
 
@@ -25,41 +32,50 @@ fn private_scope(operation: &Operation, attempt: Option<&u64>) -> Option<Scope> 
 }
 
 impl WriteGrant {
-    pub(crate) fn of_copy(state: &State, operation: &Operation, guard: Option<&GuardedAttempt>) -> Self {
+    /// Decides what the grant states with which a gateway sends a write.
+    #[must_use]
+    pub fn of_send(state: &State, operation: &Operation, guard: Option<&GuardedAttempt>) -> Self {
         let scope = guard.and_then(|guard| private_scope(operation, Some(guard.attempts.last()?)));
-        Self::Copy(Decision::of(state, operation, guard), scope)
+        Self(Purpose::Send(Decision::of(state, operation, guard), scope))
     }
 
-    /// A guard confirms a lookup only for a grant with an exclusive scope, so there is one even without an earlier copy.
-    pub(crate) fn of_lookup(operation: &Operation, guard: &GuardedAttempt) -> Option<Self> {
+    /// Decides what the grant states with which a gateway looks a write up.
+    ///
+    /// A guard confirms a lookup only for a grant with an exclusive scope, so there is one even without an earlier send.
+    #[must_use]
+    pub fn of_lookup(operation: &Operation, guard: &GuardedAttempt) -> Option<Self> {
         let (_, earlier) = guard.attempts.split_last()?;
         let scopes = earlier.iter().map(Some).chain([None]).map(|attempt| private_scope(operation, attempt));
-        Some(Self::Lookup(guard.lookup_fence?, scopes.collect::<Option<_>>()?))
+        Some(Self(Purpose::Lookup(guard.lookup_fence?, scopes.collect::<Option<_>>()?)))
     }
 
     /// Returns the policies that replace the tenant's in this grant.
-    pub(crate) fn policies(&self) -> Option<&Policies> {
-        if let Self::Copy(Some(Decision::Counted(_, policies)), _) = self {
+    #[must_use]
+    pub fn policies(&self) -> Option<&Policies> {
+        if let Purpose::Send(Some(Decision::Counted(_, policies)), _) = &self.0 {
             policies.as_deref()
         } else {
             None
         }
     }
 
-    /// Changes the claims that the policy has given a lease.
-    pub(crate) fn apply(&self, claims: &mut GrantPayload) {
+    /// Returns the claims to sign in place of those that the policy has given a lease.
+    #[must_use]
+    pub fn claims(&self, mut claims: GrantPayload) -> GrantPayload {
         let entry = |scope: &Scope, m| GrantScope { s: scope.clone(), m, a: Actions::ANY, apr: Vec::new() };
-        match self {
-            Self::Copy(decision, scope) => {
+        match &self.0 {
+            Purpose::Send(decision, scope) => {
                 match decision {
-                    Some(Decision::Held) => hold_everything(claims),
-                    Some(Decision::Approved(rule) | Decision::Counted(rule, _)) => put_first(claims, rule),
+                    Some(Decision::Held) => hold_everything(&mut claims),
+                    Some(Decision::Approved(rule) | Decision::Counted(rule, _)) => {
+                        put_first(&mut claims, rule)
+                    }
                     None => {}
                 }
                 // With an exclusive scope, a guard would no longer look for the revocation of an optimistic lease.
                 claims.base.scopes.extend(scope.iter().map(|scope| entry(scope, Mode::Optimistic)));
             }
-            Self::Lookup(fence, scopes) => {
+            Purpose::Lookup(fence, scopes) => {
                 claims.base.fence = *fence;
                 claims.base.scopes = scopes.iter().map(|scope| entry(scope, Mode::Exclusive)).collect();
                 claims.rules.clear();
@@ -67,12 +83,13 @@ impl WriteGrant {
                 claims.deletions.clear();
             }
         }
+        claims
     }
 }
 
 /// The cluster's decision about a write.
 #[derive(Debug)]
-pub(crate) enum Decision {
+enum Decision {
     /// The write needs an approval that it lacks, so the guard must reject it.
     Held,
     /// The write has an approval, which the guard must check.
