@@ -12,8 +12,10 @@
 //! | `jobs.rs` | Jobs without a history, and the labels that announce features to workers |
 //! | `retention.rs` | Finished operations and jobs that stay in memory |
 //! | `deadlocks.rs` | The search for deadlocks after each change |
+//! | `discards.rs` | Discards of commits without a default approval |
 //! | `open_work.rs` | Sagas and jobs without a history that are still open |
 mod deadlocks;
+mod discards;
 pub(crate) mod features;
 mod jobs;
 pub mod level;

@@ -11,8 +11,8 @@ use crate::{
 use alloc::vec::Vec;
 use ringfence_protocol::{
     OperationId, RunId, Tenant,
-    api::{Policies, PolicyRule, RuleCondition},
-    gateway::{AGENT_BY_NAME, AGENT_LABEL, WriteReach, WriteTarget},
+    api::{Policies, PolicyRule},
+    gateway::{AGENT_BY_NAME, AGENT_LABEL, WriteReach},
 };
 
 impl State {
@@ -67,7 +67,7 @@ impl Gateway {
 }
 
 impl Operations {
-    fn discard_rules(&self, tenant: &Tenant) -> impl Iterator<Item = &PolicyRule> {
+    pub(crate) fn discard_rules(&self, tenant: &Tenant) -> impl Iterator<Item = &PolicyRule> {
         self.policies_of(tenant)
             .into_iter()
             .flat_map(|policies| &policies.rules)
@@ -78,36 +78,44 @@ impl Operations {
         features.holds_discards() || self.discard_rules(tenant).next().is_some()
     }
 
-    /// Assumes the worst of a write that can take commits from a ref, if its gateway has not examined them.
-    ///
-    /// Returns whether the gateway has to, because of this write or to record the owner of its commits.
-    pub(super) fn assume_discards(
+    /// Returns a write's reach, with a possible discard wherever it can take commits from a ref that its gateway has not
+    /// examined.
+    pub(super) fn reach_with_discards(
         &self,
         tenant: &Tenant,
         step: &Step<'_>,
-        reach: &mut WriteReach,
+        reach: WriteReach,
         features: Features,
-    ) -> bool {
-        if step.write.commits.is_some() || !self.tracks_commits(tenant, features) {
-            return false;
+    ) -> WriteReach {
+        if step.write.commits.is_some() {
+            return reach;
         }
-        let has_default = features.holds_discards();
+        if !features.holds_discards() {
+            return self.legacy_reach_with_discards(tenant, reach);
+        }
 
         // The key of a file can look like a ref, and the default must not apply to that.
-        let is_ref = |target: &WriteTarget| {
-            let has_rule =
-                || self.discard_rules(tenant).any(|it| it.scope.intersection(&target.scope).is_some());
-            target.scope.as_str().contains("/refs/") && (!has_default || step.is_push() || has_rule())
-        };
-        for target in &mut reach.targets {
-            let may_hold =
-                |condition| target.conditions.contains(&condition) || target.possible.contains(&condition);
-            if may_hold(RuleCondition::Force) || (may_hold(RuleCondition::Delete) && is_ref(target)) {
-                target.possible.push(RuleCondition::Discard);
-            }
+        discards::with_possible_discards(reach, |target| {
+            step.is_push()
+                || self.discard_rules(tenant).any(|rule| rule.scope.intersection(&target.scope).is_some())
+        })
+    }
+
+    /// Whether the gateway must examine a write's commits, because of this write or to record their owner.
+    ///
+    /// `reach` is the result of [`Self::reach_with_discards`].
+    pub(super) fn needs_examination(
+        &self,
+        tenant: &Tenant,
+        step: &Step<'_>,
+        reach: &WriteReach,
+        features: Features,
+    ) -> bool {
+        if step.write.commits.is_some() {
+            return false;
         }
-        if !has_default {
-            return step.is_push();
+        if !features.holds_discards() {
+            return self.legacy_needs_examination(tenant, step.is_push());
         }
 
         let none = Policies::default();

@@ -10,7 +10,7 @@ use crate::{
     state::{ApplyContext, State, digest::KeyId},
 };
 use alloc::sync::Arc;
-use core::iter::once;
+use core::{iter::once, mem};
 use ringfence_protocol::{
     Fingerprint, OperationState,
     api::{Json, Operation},
@@ -35,8 +35,10 @@ impl State {
         if has_rules {
             claim.reach.follows_conflict = self.follows_conflict((tenant, step.run), write);
         }
+        claim.reach =
+            self.operations.reach_with_discards(tenant, step, mem::take(&mut claim.reach), self.features());
         let needs_examination =
-            self.operations.assume_discards(tenant, step, &mut claim.reach, self.features());
+            self.operations.needs_examination(tenant, step, &claim.reach, self.features());
         // A push that has been examined can still need the default approval of a discard.
         if !(has_rules || needs_examination || (self.features().holds_discards() && step.is_push())) {
             return Ok(None);

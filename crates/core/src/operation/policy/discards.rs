@@ -5,6 +5,25 @@ use ringfence_protocol::{
     gateway::{WriteReach, WriteTarget},
 };
 
+/// Adds a possible discard to each target that a write can force, and to each ref that it can delete.
+///
+/// `is_ref` decides about a target whose name is like that of a ref.
+pub(crate) fn with_possible_discards(
+    mut reach: WriteReach,
+    is_ref: impl Fn(&WriteTarget) -> bool,
+) -> WriteReach {
+    for target in &mut reach.targets {
+        let may_hold =
+            |condition| target.conditions.contains(&condition) || target.possible.contains(&condition);
+        let may_delete_ref =
+            may_hold(RuleCondition::Delete) && target.scope.as_str().contains("/refs/") && is_ref(target);
+        if may_hold(RuleCondition::Force) || may_delete_ref {
+            target.possible.push(RuleCondition::Discard);
+        }
+    }
+    reach
+}
+
 /// Whether the policy would leave a discard at this target to the default.
 ///
 /// A rule replaces the default only if it is certain to apply to the whole target, and says something about approval.
