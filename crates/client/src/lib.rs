@@ -56,9 +56,9 @@
 //! - Loss of a lease is final and is reported once, with its reason ([`Lost`]). A lease survives an outage
 //!   shorter than its remaining time ([`Status::Unreachable`]).
 //! - An unanswered renewal, a black-holed node or an election leaves time for the next attempt.
-//! - Dropping a [`HeldLease`], or the future of [`Client::hold`] at any point, stops renewals and releases
+//! - Dropping a [`RunLease`], or the future of [`RunHandle::lease`] at any point, stops renewals and releases
 //!   the lease or leaves the queue in the background ([`Client::settled`]). If that fails, the lease expires.
-//! - A [`Keeper`] renews its leases with one batched request per interval.
+//! - A run renews its leases with one batched request per interval.
 //! - A write without a response returns [`Error::Unknown`], never a definite failure. Retries send the same
 //!   request with the same `Idempotency-Key`. A definitive rejection is never retried.
 //!
@@ -109,10 +109,9 @@ pub use follow::{EventBatch, Follow, FollowState};
 pub use guarded::{Http, resources_to_read};
 #[doc(hidden)]
 pub use header_budget::fit_headers;
-pub use hold::{
-    Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Renewals, Status,
-    TakenJob, TimingError, local_deadline,
-};
+pub use hold::{Authority, DEFAULT_TTL, LeaseView, Lost, Status, TakenJob};
+#[doc(hidden)]
+pub use hold::{Ending, HeldLease, Hold, KeepAlive, TimingError};
 pub use kind::ErrorKind;
 pub use listing::Listing;
 pub use nodes::{NodeUrl, NodeUrlError};

@@ -4,12 +4,12 @@ use crate::harness::{
     cluster::{Cluster, exclusive},
     until,
 };
-use ringfence_client::{HeldLease, Hold, KeepAlive, Keeper, Lost, Renewals};
+use ringfence_client::{Hold, KeepAlive, LeaseView, Lost, RunHandle, RunLease};
 use ringfence_protocol::{
-    api::{AcquireLease, LeaseState},
+    api::{AcquireLease, LeaseState, Run},
     problem::EndReason,
 };
-use std::{pin::pin, time::Duration};
+use std::{ops::Deref, pin::pin, time::Duration};
 use tokio::{task::JoinSet, time::timeout};
 
 const TTL_MS: u64 = 9000;
@@ -20,18 +20,17 @@ fn waiting(scope: &str, ttl_ms: u64) -> AcquireLease {
     request
 }
 
-async fn many(keeper: &Keeper, count: usize) -> Vec<HeldLease> {
+async fn many(run: &RunHandle, count: usize) -> Vec<RunLease> {
     let mut holds = JoinSet::new();
     for number in 0..count {
-        let keeper = keeper.clone();
-        let hold = Hold::of(exclusive(&format!("svc/{number}"), TTL_MS), KeepAlive::default()).unwrap();
-        holds.spawn(async move { keeper.hold(hold).await.unwrap() });
+        let lease = run.lease(format!("svc/{number}")).ttl(Duration::from_millis(TTL_MS));
+        holds.spawn(async move { lease.await.unwrap() });
     }
     holds.join_all().await
 }
 
 /// Waits until each lease has been renewed `times` more times.
-async fn renewed(leases: &[HeldLease], times: usize) {
+async fn renewed(leases: &[impl Deref<Target = LeaseView> + Sync], times: usize) {
     for _ in 0..times {
         // Subscribe to all leases first. They renew in one batch, so waiting sequentially would take an
         // interval per lease.
@@ -45,29 +44,26 @@ async fn renewed(leases: &[HeldLease], times: usize) {
 
 #[tokio::test]
 async fn batch_renewed_leases_outlive_their_ttl_and_the_leader() {
-    for way in [Renewals::Leases, Renewals::WholeRuns] {
-        let mut cluster = Cluster::start().await;
-        let (run, holder) = cluster.run().await;
-        let mut leases = many(&holder.keeper(way), 100).await;
-        renewed(&leases, 1).await;
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        renewed(&leases, 4).await;
-        assert!(leases.iter().all(|lease| lease.check().is_ok()), "{way:?}");
+    let mut cluster = Cluster::start().await;
+    let orchestrator = cluster.client(&cluster.orchestrator);
+    let run = until(async || orchestrator.start_run("test").await.ok()).await;
+    let mut leases = many(&run, 100).await;
+    renewed(&leases, 1).await;
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    renewed(&leases, 4).await;
+    assert!(leases.iter().all(|lease| lease.check().is_ok()));
 
-        let orchestrator = cluster.client(&cluster.orchestrator);
-        let revoked = leases.swap_remove(7);
-        let reason = "needed elsewhere".parse().unwrap();
-        orchestrator.api().revoke_lease(revoked.id(), revoked.fence(), reason).await.unwrap();
-        timeout(WAIT_LIMIT, revoked.cancelled()).await.unwrap();
-        assert_eq!(revoked.lost(), Some(Lost::Ended(Some(EndReason::Revoked))), "{way:?}");
-        assert!(leases.iter().all(|lease| lease.check().is_ok()));
+    let revoked = leases.swap_remove(7);
+    let reason = "needed elsewhere".parse().unwrap();
+    orchestrator.api().revoke_lease(revoked.id(), revoked.fence(), reason).await.unwrap();
+    timeout(WAIT_LIMIT, revoked.cancelled()).await.unwrap();
+    assert_eq!(revoked.lost(), Some(Lost::Ended(Some(EndReason::Revoked))));
+    assert!(leases.iter().all(|lease| lease.check().is_ok()));
 
-        drop((leases, revoked));
-        holder.settled().await;
-        let run = orchestrator.api().run(run.id).await.unwrap().body;
-        assert_eq!(run.leases.unwrap().len(), 0, "all are given back");
-    }
+    drop((leases, revoked));
+    let is_empty = |run: Run| run.leases.unwrap().is_empty().then_some(());
+    until(async || is_empty(orchestrator.api().run(run.id()).await.ok()?.body)).await;
 }
 
 #[tokio::test]

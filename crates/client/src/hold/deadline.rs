@@ -19,7 +19,7 @@ const WAIT_DRIFT: u32 = 1_000;
 /// If the clock rates differ by at most 500 ppm and `margin` is at least 0.1% of `expires_in`, the deadline
 /// is never later than the expiry on the cluster.
 #[must_use]
-pub fn local_deadline(
+pub(super) fn local_deadline(
     sent: BootInstant,
     waited: Duration,
     expires_in: Duration,

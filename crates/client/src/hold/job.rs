@@ -1,5 +1,5 @@
 //! Jobs: an orchestrator reserves a job's write set, and a worker in another process takes it over.
-use super::{HeldLease, KeepAlive, LeaseView, Lost, Renewals, Timing, task};
+use super::{HeldLease, KeepAlive, Keeper, LeaseView, Lost, Timing, task};
 use crate::{ApiResponse, Call, Client, Error, clock::BootInstant, response::decode, wait::millis};
 use ringfence_protocol::{
     ErrorCode, Problem, RunId,
@@ -257,8 +257,7 @@ async fn keep_run(
     owner: CancellationToken,
     outcome: Outcome,
 ) -> Option<Result<super::Ending, Error>> {
-    task::renew_until_dropped(&client, &view, timing, &owner, &client.keeper(Renewals::default()).changes())
-        .await;
+    task::renew_until_dropped(&client, &view, timing, &owner, &Keeper::new(&client).changes()).await;
     // The local deadline comes first, so the cluster would not see that a limit has ended the attempt.
     let failure = match view.lost() {
         Some(Lost::NoProgress) => "stalled",

@@ -14,13 +14,12 @@ mod task;
 mod view;
 
 pub(crate) use cancel::{CancelOnDrop, retry_rate_limited};
-pub use deadline::local_deadline;
 pub(crate) use failed_takes::FailedTakes;
 pub(crate) use freeze::FREEZE_POLL;
 pub use held::{Ending, HeldLease};
 pub(crate) use job::JobSource;
 pub use job::TakenJob;
-pub use keeper::{Keeper, Renewals};
+pub(crate) use keeper::Keeper;
 pub(crate) use outdated::GrantRenewals;
 #[cfg(feature = "reqwest")]
 pub(crate) use outdated::wants_newer_grant;
@@ -47,7 +46,7 @@ const MIN_RENEW_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// Defaults derive from the TTL, which here means the smallest of the request's `ttl_ms`, `stall_ms` and
 /// `max_hold_ms`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeepAlive {
     /// Interval between sending renewals. Jitter shortens it by up to 10%, and it is shorter if a renewal
     /// grants less than the TTL. Default: a third of the TTL.
@@ -55,15 +54,6 @@ pub struct KeepAlive {
     /// Safety margin by which the local deadline precedes expiry on the cluster. Default: 5% of the TTL, at
     /// least 50 ms.
     pub margin: Option<Duration>,
-    /// Whether each renewal returns a new signed grant. Required if the holder sends its grant to targets,
-    /// which reject expired grants. Otherwise disable it to save signing work. Default: `true`.
-    pub grants: bool,
-}
-
-impl Default for KeepAlive {
-    fn default() -> Self {
-        Self { renew_every: None, margin: None, grants: true }
-    }
 }
 
 /// Error for invalid keep-alive settings.
@@ -120,7 +110,6 @@ pub(crate) struct Timing {
     margin: Duration,
     /// The margin for the first deadline of a lease from the queue, or `None` if the holder must not start on that.
     early_margin: Option<Duration>,
-    grants: bool,
 }
 
 impl Hold {
@@ -167,7 +156,7 @@ impl Timing {
         if ttl <= renew_every.saturating_mul(2).saturating_add(margin) {
             return Err(TimingError::TooSeldom { ttl, renew_every, margin });
         }
-        Ok(Self { ttl, renew_every, margin, early_margin, grants: keep.grants })
+        Ok(Self { ttl, renew_every, margin, early_margin })
     }
 
     /// Returns the maximum delay until the next renewal. `expires_in` is less than the TTL near the end of
@@ -198,7 +187,6 @@ mod tests {
         let keep = KeepAlive {
             renew_every: renew_ms.map(Duration::from_millis),
             margin: margin_us.map(Duration::from_micros),
-            grants: true,
         };
         Timing::new(&lease_request(ttl_ms), keep)
     }

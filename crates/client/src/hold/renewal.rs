@@ -1,7 +1,6 @@
 //! One renewal request for a batch of leases, and the handling of its response.
 //!
-//! A lease missing from the response keeps its deadline, and its renewal counts as failed. A heartbeat
-//! response is the exception: it lists all leases of the run, so a missing lease has ended. An error ends the
+//! A lease missing from the response keeps its deadline, and its renewal counts as failed. An error ends the
 //! whole batch only if it concerns the credential or the run.
 use super::view::{LeaseExtension, LeaseView, Lost};
 use crate::{
@@ -14,8 +13,8 @@ use crate::{
 };
 use bytes::Bytes;
 use ringfence_protocol::{
-    ErrorCode, LeaseId, Problem, Reason, RunId,
-    api::{Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, Renewal, RenewedLeases},
+    ErrorCode, LeaseId, Problem, Reason,
+    api::{Lease, RenewLease, RenewLeases, Renewal, RenewedLeases},
     problem::{Category, EndReason},
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -27,9 +26,6 @@ use tokio_util::sync::CancellationToken;
 /// The leases of one request. Not empty.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// The run to send a heartbeat for. `None` renews only the listed leases.
-    whole_run: Option<RunId>,
-    grants: bool,
     members: Vec<(LeaseView, Option<u64>)>,
 }
 
@@ -51,12 +47,12 @@ type Acknowledgements = BTreeMap<LeaseId, RenewalAck>;
 
 impl Batch {
     /// Creates a batch with each lease's current progress.
-    pub(super) fn new(whole_run: Option<RunId>, grants: bool, views: Vec<LeaseView>) -> Self {
+    pub(super) fn new(views: Vec<LeaseView>) -> Self {
         let with_progress = |view: LeaseView| {
             let progress = view.progress();
             (view, progress)
         };
-        Self { whole_run, grants, members: views.into_iter().map(with_progress).collect() }
+        Self { members: views.into_iter().map(with_progress).collect() }
     }
 
     /// Retries until a response arrives, all leases are lost or `stop` fires, then updates each lease. No
@@ -87,23 +83,17 @@ impl Batch {
     }
 
     fn call(&self) -> Call {
-        match (self.whole_run, &*self.members) {
-            (Some(run), members) => {
-                let reported = |(view, progress): &(LeaseView, Option<u64>)| Some((view.id(), (*progress)?));
-                let progress = members.iter().filter_map(reported).collect();
-                let body = Heartbeat { progress, grants: self.grants };
-                Call::renewal(format!("/v1/runs/{run}/heartbeat"), &body)
-            }
-            (None, [(view, progress)]) => {
+        match &*self.members {
+            [(view, progress)] => {
                 let body = RenewLease::new(*progress);
                 Call::renewal(format!("/v1/leases/{}/renew", view.id()), &body)
             }
-            (None, members) => {
+            members => {
                 let renewal = |(view, progress): &(LeaseView, Option<u64>)| Renewal {
                     lease: view.id(),
                     progress: *progress,
                 };
-                let body = RenewLeases { leases: members.iter().map(renewal).collect(), grants: self.grants };
+                let body = RenewLeases { leases: members.iter().map(renewal).collect(), grants: true };
                 Call::renewal("/v1/leases/renew", &body)
             }
         }
@@ -135,11 +125,7 @@ impl Batch {
 
     fn read(&self, reply: Reply) -> Result<Acknowledgements, Error> {
         let sent = reply.sent;
-        let mut said = match (self.whole_run, self.members.len()) {
-            (Some(_), _) => parse_heartbeat(reply)?,
-            (None, 1) => parse_single(reply)?,
-            (None, _) => parse_batch(reply)?,
-        };
+        let mut said = if self.members.len() == 1 { parse_single(reply)? } else { parse_batch(reply)? };
         let mut acknowledged = Acknowledgements::new();
         for (view, progress) in &self.members {
             match said.remove(&view.id()) {
@@ -151,8 +137,6 @@ impl Batch {
                     acknowledged.insert(view.id(), RenewalAck { sent, expires_in });
                 }
                 Some((_, RenewalOutcome::Over(lost))) => view.end(lost),
-                // A heartbeat lists all held and lost leases, so this one was released elsewhere.
-                None if self.whole_run.is_some() => view.end(Lost::Ended(None)),
                 Some((_, RenewalOutcome::Renewed { .. })) | None => {
                     tracing::warn!(lease = %view.id(), "the renewal response has no valid result for the lease");
                     view.unreachable();
@@ -186,7 +170,7 @@ impl Batch {
     /// Outages and inconclusive errors do not. `not_found` and `lease_ended` count only for a single-lease
     /// request.
     fn lost_by(&self, problem: &Problem) -> Option<Lost> {
-        let of_one = self.whole_run.is_none() && self.members.len() == 1;
+        let of_one = self.members.len() == 1;
         let about_a_lease = matches!(problem.error, ErrorCode::LeaseEnded | ErrorCode::NotFound);
         if about_a_lease && !of_one { None } else { lost_by(problem) }
     }
@@ -233,19 +217,6 @@ fn parse_batch(reply: Reply) -> Result<RenewalOutcomes, Error> {
     Ok(said.collect())
 }
 
-fn parse_heartbeat(reply: Reply) -> Result<RenewalOutcomes, Error> {
-    let beats: Heartbeats = decode_newer(reply.response)?;
-    let living = beats.renewed.into_iter().chain(beats.stalling).map(|renewed| {
-        let fence = Some(renewed.fence.get());
-        (renewed.lease, (fence, renewed_outcome(renewed.expires_in_ms, renewed.grant, renewed.frozen)))
-    });
-    let ended = beats.ended.into_iter().map(|ended| {
-        let lost = ended.reason.map_or(Lost::NotFound, |reason| Lost::Ended(Some(reason)));
-        (ended.lease, (None, RenewalOutcome::Over(lost)))
-    });
-    Ok(living.chain(ended).collect())
-}
-
 /// Decodes a response, ignoring unknown end reasons and error codes from a newer node so that they hide
 /// neither an ended lease nor other results.
 fn decode_newer<T: DeserializeOwned>(response: ApiResponse<Bytes>) -> Result<T, Error> {
@@ -255,10 +226,8 @@ fn decode_newer<T: DeserializeOwned>(response: ApiResponse<Bytes>) -> Result<T, 
         Err(error) => error,
     };
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    for list in ["results", "ended"] {
-        let said = body.get_mut(list).and_then(Value::as_array_mut);
-        said.into_iter().flatten().filter_map(Value::as_object_mut).for_each(clear_unknown_codes);
-    }
+    let results = body.get_mut("results").and_then(Value::as_array_mut);
+    results.into_iter().flatten().filter_map(Value::as_object_mut).for_each(clear_unknown_codes);
     serde_json::from_value(body).map_err(|_| unreadable)
 }
 
@@ -318,19 +287,6 @@ mod tests {
         assert_eq!(is_over(&said, GONE), Some(Lost::Ended(None)));
         assert_eq!(said.len(), 2, "what can't be understood settles nothing");
         assert!(matches!(said[&LIVING.parse().unwrap()], (Some(7), RenewalOutcome::Renewed { .. })));
-    }
-
-    #[test]
-    fn heartbeat_distinguishes_live_ended_and_unknown_leases() {
-        let body = serde_json::json!({
-            "renewed": [{"lease": LIVING, "fence": 7, "expires_in_ms": 900, "grant": "g"}],
-            "stalling": [],
-            "ended": [{"lease": GONE, "reason": "stalled"}, {"lease": ODD, "reason": null}],
-        });
-        let said = parse_heartbeat(reply(&body)).unwrap();
-        assert_eq!(is_over(&said, GONE), Some(Lost::Ended(Some(EndReason::Stalled))));
-        assert_eq!(is_over(&said, ODD), Some(Lost::NotFound));
-        assert_eq!(said.len(), 3);
     }
 
     #[test]

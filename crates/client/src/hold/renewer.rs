@@ -5,12 +5,11 @@
 //! not delay other leases. [`LeaseView`] alone determines how long a lease is valid.
 use super::{
     Timing,
-    keeper::Renewals,
     renewal::{Batch, RenewalAck},
     view::{LeaseView, TICK},
 };
 use crate::{backoff::jittered, client::Client, clock::BootInstant};
-use ringfence_protocol::{LeaseId, RunId, api::MAX_RENEWALS};
+use ringfence_protocol::{LeaseId, api::MAX_RENEWALS};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -65,26 +64,6 @@ fn jitter() -> f64 {
     rand::random_range(0.9..=1.0)
 }
 
-/// Key that groups leases into one request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum BatchKey {
-    /// All leases of a run.
-    Heartbeat(RunId),
-    /// Leases that need new grants, kept separate to avoid signing for the rest.
-    WithGrants,
-    WithoutGrants,
-}
-
-impl BatchKey {
-    fn of(renewals: Renewals, member: &Member) -> Self {
-        match renewals {
-            Renewals::WholeRuns => Self::Heartbeat(member.view.run()),
-            Renewals::Leases if member.timing.grants => Self::WithGrants,
-            Renewals::Leases => Self::WithoutGrants,
-        }
-    }
-}
-
 /// An in-flight renewal request.
 #[derive(Debug)]
 struct InFlightRenewal {
@@ -98,15 +77,14 @@ struct InFlightRenewal {
 #[derive(Debug)]
 pub(super) struct Renewer {
     client: Client,
-    renewals: Renewals,
     members: BTreeMap<LeaseId, Member>,
     flights: Vec<InFlightRenewal>,
     running: JoinSet<BTreeMap<LeaseId, RenewalAck>>,
 }
 
 impl Renewer {
-    pub(super) fn new(client: Client, renewals: Renewals) -> Self {
-        Self { client, renewals, members: BTreeMap::new(), flights: Vec::new(), running: JoinSet::new() }
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, members: BTreeMap::new(), flights: Vec::new(), running: JoinSet::new() }
     }
 
     /// Renews leases until the command channel closes.
@@ -169,7 +147,7 @@ impl Renewer {
         if !self.members.values().any(|member| !member.in_progress && member.due <= now) {
             return;
         }
-        let mut batches: BTreeMap<BatchKey, (bool, Vec<LeaseView>)> = BTreeMap::new();
+        let mut due = Vec::new();
         for member in self.members.values_mut().filter(|member| !member.in_progress && member.early <= now) {
             // Check before sending: the lease may have expired during a suspend or process pause.
             if member.view.authority().is_err() {
@@ -178,21 +156,16 @@ impl Renewer {
                 continue;
             }
             member.in_progress = true;
-            let (grants, views) = batches.entry(BatchKey::of(self.renewals, member)).or_default();
-            *grants |= member.timing.grants;
-            views.push(member.view.clone());
+            due.push(member.view.clone());
         }
-        for (way, (grants, views)) in batches {
-            for views in views.chunks(MAX_RENEWALS) {
-                self.start(way, grants, views);
-            }
+        for views in due.chunks(MAX_RENEWALS) {
+            self.start(views);
         }
     }
 
-    fn start(&mut self, way: BatchKey, grants: bool, views: &[LeaseView]) {
+    fn start(&mut self, views: &[LeaseView]) {
         let stop = CancellationToken::new();
-        let whole_run = if let BatchKey::Heartbeat(run) = way { Some(run) } else { None };
-        let batch = Batch::new(whole_run, grants, views.to_vec());
+        let batch = Batch::new(views.to_vec());
         let task = self.running.spawn(batch.send(self.client.clone(), stop.clone())).id();
         let leases = views.iter().map(LeaseView::id).collect();
         self.flights.push(InFlightRenewal { task, leases, stop, stopped: Vec::new() });

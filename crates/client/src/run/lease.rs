@@ -128,8 +128,8 @@ impl RunLease {
     /// Releases the lease. Stop the work under it first.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lease had been lost, which dropping it would not report. See also
-    /// [`HeldLease::release`].
+    /// [`Error::Lost`] if the lease had been lost, which dropping it would not report. After any error, the lease
+    /// is unusable, and expires.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release continues in the background.

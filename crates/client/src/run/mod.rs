@@ -8,7 +8,7 @@ pub use lease::{LeaseBuilder, RunLease};
 use crate::{
     client::Client,
     error::Error,
-    hold::{Keeper, Renewals},
+    hold::Keeper,
     wait::millis,
     write_set::{WriteSet, parse},
 };
@@ -132,7 +132,7 @@ impl RunBuilder {
         drop(guard.disarm());
         Ok(RunHandle(Arc::new(Shared {
             id,
-            keeper: client.keeper(Renewals::Leases),
+            keeper: Keeper::new(&client),
             client,
             end,
             #[cfg(feature = "reqwest")]

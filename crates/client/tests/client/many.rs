@@ -1,49 +1,48 @@
 //! Batch renewal: one request per tick, with loss tracked per lease.
-use crate::support::{Act, What, World, hold, hold_of, lease_spec, ms, problem, world};
-use ringfence_client::{HeldLease, Hold, KeepAlive, Keeper, Lost, Renewals, Status};
+use crate::support::{Act, What, World, ms, problem, world};
+use ringfence_client::{Lost, RunHandle, RunLease, Status};
 use ringfence_protocol::{ErrorCode, problem::EndReason};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
 
-const WAYS: [(Renewals, What); 2] =
-    [(Renewals::Leases, What::RenewMany), (Renewals::WholeRuns, What::Heartbeat)];
+async fn lease(run: &RunHandle, scope: &str, ttl_ms: u64) -> RunLease {
+    run.lease(scope).ttl(ms(ttl_ms)).await.unwrap()
+}
 
-async fn many(keeper: &Keeper, count: usize, ttl_ms: u64) -> Vec<HeldLease> {
+async fn many(run: &RunHandle, count: usize, ttl_ms: u64) -> Vec<RunLease> {
     let mut holds = JoinSet::new();
     for number in 0..count {
-        let keeper = keeper.clone();
-        holds.spawn(async move { keeper.hold(hold(&format!("svc/{number}"), ttl_ms)).await.unwrap() });
+        let run = run.clone();
+        holds.spawn(async move { run.hold(hold(&format!("svc/{number}"), ttl_ms)).await.unwrap() });
     }
     holds.join_all().await
 }
 
 fn renewals(world: &World) -> usize {
-    [What::Renew, What::RenewMany, What::Heartbeat].map(|what| world.cluster.seen(what).len()).iter().sum()
+    [What::Renew, What::RenewMany].map(|what| world.cluster.seen(What::RenewMany).len()).iter().sum()
 }
 
 #[tokio::test(start_paused = true)]
 async fn thousand_leases_need_one_request_per_tick() {
-    for (way, what) in WAYS {
-        let world = world();
-        let leases = many(&world.client.keeper(way), 1000, 9000).await;
-        sleep(ms(30_000)).await;
-        let sent = renewals(&world);
-        assert!((9..=12).contains(&sent), "{way:?}: {sent} requests in 10 ticks");
-        assert_eq!(world.cluster.seen(what).len(), sent);
-        assert!(leases.iter().all(|lease| lease.check().is_ok()));
-        assert_eq!(world.cluster.held().len(), 1000);
-    }
+    let world = world();
+    let leases = many(&world.run().await, 1000, 9000).await;
+    sleep(ms(30_000)).await;
+    let sent = renewals(&world);
+    assert!((9..=12).contains(&sent), "{sent} requests in 10 ticks");
+    assert_eq!(world.cluster.seen(What::RenewMany).len(), sent);
+    assert!(leases.iter().all(|lease| lease.check().is_ok()));
+    assert_eq!(world.cluster.held().len(), 1000);
 }
 
 #[tokio::test(start_paused = true)]
 async fn staggered_leases_converge_on_one_renewal_batch() {
     let world = world();
-    let keeper = world.client.keeper(Renewals::Leases);
+    let run = world.run().await;
     let mut leases = Vec::new();
     for number in 0..30 {
-        leases.push(keeper.hold(hold(&format!("svc/{number}"), 9000)).await.unwrap());
+        leases.push(lease(&run, &format!("svc/{number}"), 9000).await);
         sleep(ms(97)).await;
     }
     sleep(ms(9000)).await;
@@ -57,9 +56,9 @@ async fn staggered_leases_converge_on_one_renewal_batch() {
 #[tokio::test(start_paused = true)]
 async fn shortest_ttl_sets_the_interval_and_long_leases_join_only_if_useful() {
     let world = world();
-    let keeper = world.client.keeper(Renewals::Leases);
-    let short = keeper.hold(hold("svc/short", 3000)).await.unwrap();
-    let long = keeper.hold(hold("svc/long", 60_000)).await.unwrap();
+    let run = world.run().await;
+    let short = lease(&run, "svc/short", 3000).await;
+    let long = lease(&run, "svc/long", 60_000).await;
     sleep(ms(60_000)).await;
     assert!(short.check().is_ok() && long.check().is_ok());
     let (alone, together) =
@@ -70,93 +69,71 @@ async fn shortest_ttl_sets_the_interval_and_long_leases_join_only_if_useful() {
 
 #[tokio::test(start_paused = true)]
 async fn each_lease_receives_its_own_end_reason() {
-    for (way, _) in WAYS {
-        let world = world();
-        let leases = many(&world.client.keeper(way), 10, 9000).await;
-        let started = Instant::now();
-        world.cluster.revoke(leases[3].id());
-        leases[3].cancelled().await;
-        assert!(started.elapsed() <= ms(3001));
-        assert_eq!(leases[3].lost(), Some(Lost::Ended(Some(EndReason::Revoked))), "{way:?}");
-        sleep(ms(30_000)).await;
-        assert_eq!(leases.iter().filter(|lease| lease.check().is_ok()).count(), 9);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn lease_released_elsewhere_ends_at_the_next_heartbeat() {
     let world = world();
-    let leases = many(&world.client.keeper(Renewals::WholeRuns), 3, 9000).await;
-    let granted = Instant::now();
-    // A heartbeat response does not list released leases.
-    world.cluster.forget(leases[1].id());
-    leases[1].cancelled().await;
-    assert!(granted.elapsed() <= ms(3001), "{:?}", granted.elapsed());
-    assert_eq!(leases[1].lost(), Some(Lost::Ended(None)));
-    sleep(ms(9000)).await;
-    assert!(leases[0].check().is_ok() && leases[2].check().is_ok());
+    let leases = many(&world.run().await, 10, 9000).await;
+    let started = Instant::now();
+    world.cluster.revoke(leases[3].id());
+    leases[3].cancelled().await;
+    assert!(started.elapsed() <= ms(3001));
+    assert_eq!(leases[3].lost(), Some(Lost::Ended(Some(EndReason::Revoked))));
+    sleep(ms(30_000)).await;
+    assert_eq!(leases.iter().filter(|lease| lease.check().is_ok()).count(), 9);
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_renewal_responses_do_not_extend_deadlines() {
-    for (way, what) in WAYS {
-        let world = world();
-        let leases = many(&world.client.keeper(way), 20, 9000).await;
-        sleep(ms(5000)).await;
-        let acknowledged = world.cluster.seen(what).last().unwrap().at;
-        world.cluster.script(|_| Act::DoThenHang);
-        let held_on = Instant::now();
-        leases[7].cancelled().await;
-        let lived = Instant::now() - acknowledged;
-        assert!(lived <= ms(9000) && lived >= ms(8400), "{way:?}: {lived:?}");
-        assert!(Instant::now() > held_on);
-        assert!(leases.iter().all(|lease| lease.lost() == Some(Lost::DeadlinePassed)));
-        assert_eq!(world.cluster.held().len(), 20, "the cluster gave them longer");
-    }
+    let world = world();
+    let leases = many(&world.run().await, 20, 9000).await;
+    sleep(ms(5000)).await;
+    let acknowledged = world.cluster.seen(What::RenewMany).last().unwrap().at;
+    world.cluster.script(|_| Act::DoThenHang);
+    let held_on = Instant::now();
+    leases[7].cancelled().await;
+    let lived = Instant::now() - acknowledged;
+    assert!(lived <= ms(9000) && lived >= ms(8400), "{lived:?}");
+    assert!(Instant::now() > held_on);
+    assert!(leases.iter().all(|lease| lease.lost() == Some(Lost::DeadlinePassed)));
+    assert_eq!(world.cluster.held().len(), 20, "the cluster gave them longer");
 }
 
 #[tokio::test(start_paused = true)]
 async fn outage_shorter_than_the_ttl_loses_no_lease() {
-    for (way, _) in WAYS {
-        let world = world();
-        let leases = many(&world.client.keeper(way), 20, 9000).await;
-        sleep(ms(2500)).await;
-        world.cluster.script(|_| problem(ErrorCode::NoLeader));
-        sleep(ms(5000)).await;
-        assert!(leases.iter().all(|lease| *lease.status().borrow() == Status::Unreachable), "{way:?}");
-        world.cluster.behave();
-        sleep(ms(20_000)).await;
-        assert!(leases.iter().all(|lease| lease.check().is_ok()));
-    }
+    let world = world();
+    let leases = many(&world.run().await, 20, 9000).await;
+    sleep(ms(2500)).await;
+    world.cluster.script(|_| problem(ErrorCode::NoLeader));
+    sleep(ms(5000)).await;
+    assert!(leases.iter().all(|lease| *lease.status().borrow() == Status::Unreachable));
+    world.cluster.behave();
+    sleep(ms(20_000)).await;
+    assert!(leases.iter().all(|lease| lease.check().is_ok()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn all_leases_are_lost_after_a_suspend_before_any_request() {
-    for (way, _) in WAYS {
-        // Vary which timer fires first after the suspend.
-        for moment in (0..200).step_by(7) {
-            let world = world();
-            let keeper = world.client.keeper(way);
-            let mut leases = many(&keeper, 4, 60_000).await;
-            sleep(ms(moment)).await;
-            leases.push(keeper.hold(hold("svc/last", 60_000)).await.unwrap());
-            sleep(ms(1000)).await;
-            world.clock.suspend(ms(3_600_000));
-            assert_eq!(leases[4].check().unwrap_err(), Lost::DeadlinePassed);
-            for lease in &leases {
-                lease.cancelled().await;
-            }
-            sleep(ms(60_000)).await;
-            assert_eq!(renewals(&world), 0, "{way:?}");
+    // Vary which timer fires first after the suspend.
+    for moment in (0..200).step_by(7) {
+        let world = world();
+        let run = world.run().await;
+        let mut leases = many(&run, 4, 60_000).await;
+        sleep(ms(moment)).await;
+        leases.push(lease(&run, "svc/last", 60_000).await);
+        sleep(ms(1000)).await;
+        world.clock.suspend(ms(3_600_000));
+        assert_eq!(leases[4].check().unwrap_err(), Lost::DeadlinePassed);
+        for lease in &leases {
+            lease.cancelled().await;
         }
+        sleep(ms(60_000)).await;
+        assert_eq!(renewals(&world), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn hung_renewal_does_not_starve_other_leases() {
     let world = world();
-    let keeper = world.client.keeper(Renewals::Leases);
-    let long = keeper.hold(hold("svc/long", 60_000)).await.unwrap();
+    let run = world.run().await;
+    let long = lease(&run, "svc/long", 60_000).await;
     // No node responds to the first renewal of the long lease.
     world.cluster.script(|seen| if seen.what == What::Renew { Act::Hang } else { Act::Respond });
     while world.cluster.seen(What::Renew).is_empty() {
@@ -164,34 +141,32 @@ async fn hung_renewal_does_not_starve_other_leases() {
     }
     let id = long.id();
     world.cluster.script(move |seen| if seen.lease == Some(id) { Act::Hang } else { Act::Respond });
-    let short = keeper.hold(hold("svc/short", 1000)).await.unwrap();
+    let short = lease(&run, "svc/short", 1000).await;
     sleep(ms(20_000)).await;
     assert!(short.check().is_ok() && long.check().is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn releasing_leases_does_not_affect_the_others() {
-    for (way, _) in WAYS {
-        let world = world();
-        let mut leases = many(&world.client.keeper(way), 40, 1000).await;
-        world.cluster.script(|_| Act::Slow { there: ms(100), back: ms(100) });
-        while leases.len() > 10 {
-            drop(leases.remove(0));
-            sleep(ms(53)).await;
-        }
-        sleep(ms(3000)).await;
-        assert!(leases.iter().all(|lease| lease.check().is_ok()), "{way:?}");
-        assert_eq!(world.cluster.held().len(), 10);
-        drop(leases);
-        world.client.settled().await;
-        assert_eq!(world.cluster.held(), []);
+    let world = world();
+    let mut leases = many(&world.run().await, 40, 1000).await;
+    world.cluster.script(|_| Act::Slow { there: ms(100), back: ms(100) });
+    while leases.len() > 10 {
+        drop(leases.remove(0));
+        sleep(ms(53)).await;
     }
+    sleep(ms(3000)).await;
+    assert!(leases.iter().all(|lease| lease.check().is_ok()));
+    assert_eq!(world.cluster.held().len(), 10);
+    drop(leases);
+    world.client.settled().await;
+    assert_eq!(world.cluster.held(), []);
 }
 
 #[tokio::test(start_paused = true)]
 async fn rejected_credential_loses_all_leases_and_busy_response_loses_none() {
     let world = world();
-    let leases = many(&world.client.keeper(Renewals::Leases), 50, 3000).await;
+    let leases = many(&world.run().await, 50, 3000).await;
     world.cluster.script(|seen| match seen.what {
         What::RenewMany if seen.nth == 1 => problem(ErrorCode::RateLimited),
         What::RenewMany => problem(ErrorCode::CredentialRevoked),
@@ -202,24 +177,4 @@ async fn rejected_credential_loses_all_leases_and_busy_response_loses_none() {
     leases[0].cancelled().await;
     assert!(leases.iter().all(|lease| matches!(lease.lost(), Some(Lost::Denied(_)))));
     assert_eq!(world.cluster.seen(What::RenewMany).len(), 2);
-}
-
-#[tokio::test(start_paused = true)]
-async fn grants_are_fetched_only_for_leases_that_request_them() {
-    let world = world();
-    let keeper = world.client.keeper(Renewals::Leases);
-    let silent = |scope: &str| {
-        Hold::of(lease_spec(scope, 3000), KeepAlive { grants: false, ..KeepAlive::default() }).unwrap()
-    };
-    let silent = [keeper.hold(silent("svc/0")).await.unwrap(), keeper.hold(silent("svc/1")).await.unwrap()];
-    let shown = [
-        keeper.hold(hold_of(lease_spec("svc/2", 3000))).await.unwrap(),
-        keeper.hold(hold_of(lease_spec("svc/3", 3000))).await.unwrap(),
-    ];
-    let first = |leases: &[HeldLease; 2]| leases.each_ref().map(|lease| lease.check().unwrap().grant);
-    let (silent_first, shown_first) = (first(&silent), first(&shown));
-    sleep(ms(10_000)).await;
-    assert_eq!(first(&silent), silent_first);
-    let shown_now = first(&shown);
-    assert!(shown_now[0] != shown_first[0] && shown_now[1] != shown_first[1]);
 }

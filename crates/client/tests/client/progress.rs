@@ -1,6 +1,6 @@
 //! Leases with a progress requirement or a maximum hold time.
 use crate::support::{Act, What, hold_of, lease_spec, ms, world};
-use ringfence_client::{Lost, Renewals, Status};
+use ringfence_client::{Lost, Status};
 use ringfence_protocol::{api::AcquireLease, problem::EndReason};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -12,31 +12,29 @@ fn needing_progress(scope: &str, ttl_ms: u64, stall_ms: u64) -> AcquireLease {
 
 #[tokio::test(start_paused = true)]
 async fn lease_stalls_when_progress_reports_stop() {
-    for way in [Renewals::Leases, Renewals::WholeRuns] {
-        let world = world();
-        let keeper = world.client.keeper(way);
-        let lease = keeper.hold(hold_of(needing_progress("svc/orders", 3000, 6000))).await.unwrap();
-        let other = keeper.hold(hold_of(lease_spec("svc/bills", 3000))).await.unwrap();
-        let mut status = lease.status();
-        for progress in 1..=10 {
-            lease.report_progress(progress);
-            sleep(ms(4000)).await;
-        }
-        let stopped = Instant::now();
-        assert!(lease.check().is_ok());
-        timeout(ms(6000), status.wait_for(|status| *status == Status::Stalling)).await.unwrap().unwrap();
-        let left = lease.remaining();
-        assert!(!left.is_zero() && left < ms(3000), "{left:?}");
-        sleep(ms(200)).await;
-        assert!(lease.remaining() <= left - ms(199), "the deadline comes nearer");
-        lease.cancelled().await;
-        assert!(stopped.elapsed() <= ms(6000), "{:?}", stopped.elapsed());
-        assert_eq!(lease.lost(), Some(Lost::NoProgress), "{way:?}");
-        assert!(world.cluster.is_held(lease.id()), "lost here before it is over there");
-        sleep(ms(2000)).await;
-        assert_eq!(world.cluster.lease(lease.id()).unwrap().reason, Some(EndReason::Stalled));
-        assert!(other.check().is_ok());
+    let world = world();
+    let run = world.run().await;
+    let lease = run.lease("svc/orders").ttl(ms(3000)).stall(ms(6000)).await.unwrap();
+    let other = run.lease("svc/bills").ttl(ms(3000)).await.unwrap();
+    let mut status = lease.status();
+    for progress in 1..=10 {
+        lease.report_progress(progress);
+        sleep(ms(4000)).await;
     }
+    let stopped = Instant::now();
+    assert!(lease.check().is_ok());
+    timeout(ms(6000), status.wait_for(|status| *status == Status::Stalling)).await.unwrap().unwrap();
+    let left = lease.remaining();
+    assert!(!left.is_zero() && left < ms(3000), "{left:?}");
+    sleep(ms(200)).await;
+    assert!(lease.remaining() <= left - ms(199), "the deadline comes nearer");
+    lease.cancelled().await;
+    assert!(stopped.elapsed() <= ms(6000), "{:?}", stopped.elapsed());
+    assert_eq!(lease.lost(), Some(Lost::NoProgress));
+    assert!(world.cluster.is_held(lease.id()), "lost here before it is over there");
+    sleep(ms(2000)).await;
+    assert_eq!(world.cluster.lease(lease.id()).unwrap().reason, Some(EndReason::Stalled));
+    assert!(other.check().is_ok());
 }
 
 #[tokio::test(start_paused = true)]

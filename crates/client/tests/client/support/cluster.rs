@@ -25,8 +25,8 @@ pub(crate) enum What {
     Renew,
     /// Renewal of several leases by ID.
     RenewMany,
-    /// Renewal of all leases of a run.
-    Heartbeat,
+    /// The creation or the end of a run.
+    Run,
     Release,
     Cancel,
     Follow,
@@ -246,8 +246,8 @@ impl Inner {
             What::Cancel
         } else if path == "/healthz" {
             What::Health
-        } else if path.ends_with("/heartbeat") {
-            What::Heartbeat
+        } else if path == "/v1/runs" || path.ends_with("/end") {
+            What::Run
         } else if path.ends_with("/renew") {
             What::Renew
         } else {

@@ -12,7 +12,7 @@ pub(crate) use clock::FakeClock;
 pub(crate) use cluster::{Act, Cluster, What};
 pub(crate) use memory::Memory;
 
-use ringfence_client::{Client, ClientBuilder, Hold, KeepAlive, LeaseView};
+use ringfence_client::{Client, ClientBuilder, Hold, KeepAlive, LeaseView, RunHandle};
 use ringfence_protocol::{
     ErrorCode, Problem,
     api::{AcquireLease, WriteSetEntry},
@@ -44,6 +44,10 @@ fn client(clock: &Arc<FakeClock>, memory: &Arc<Memory>) -> ClientBuilder {
 }
 
 impl World {
+    pub(crate) async fn run(&self) -> RunHandle {
+        self.client.start_run("work").await.unwrap()
+    }
+
     /// Creates another client with a shorter deadline.
     pub(crate) fn client_with(&self, deadline: Duration) -> Client {
         client(&self.clock, &self.memory).deadline(deadline).build().unwrap()

@@ -6,10 +6,10 @@ use super::{
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
-    ErrorCode, LeaseId, Problem, REPLAYED_HEADER, REVISION_HEADER,
+    ErrorCode, LeaseId, Problem, REPLAYED_HEADER, REVISION_HEADER, Reason, RunId, Timestamp,
     api::{
-        AcquireLease, CancelLease, EndedLease, Heartbeat, Heartbeats, Lease, LeaseState, PollLeases,
-        PolledLease, PolledLeases, RenewLease, RenewLeases, RenewalResult, RenewedLease, RenewedLeases,
+        AcquireLease, CancelLease, Lease, LeaseState, PollLeases, PolledLease, PolledLeases, RenewLease,
+        RenewLeases, RenewalResult, RenewedLeases, Run,
     },
     problem::EndReason,
 };
@@ -18,6 +18,14 @@ use tokio::time::{Instant, sleep};
 
 /// Polling interval for waiters.
 const LOOK: Duration = Duration::from_millis(5);
+
+fn only_run() -> Run {
+    let (tenant, creator) = ("acme".parse().unwrap(), "orchestrator:ci".parse().unwrap());
+    let mut run =
+        Run::new(RunId::from_bits(1), tenant, Reason::shortened("work"), creator, Timestamp::default());
+    run.expires_in_ms = 3_600_000;
+    run
+}
 
 impl Cluster {
     pub(super) async fn respond(&self, seen: &Seen, request: &Request<Bytes>) -> Response<Bytes> {
@@ -41,14 +49,12 @@ impl Cluster {
                 let renewal: RenewLease = ringfence_protocol::json::from_slice(body)?;
                 let mut table = self.table();
                 table.advance();
-                response(200, json(&table.renew(lease, renewal.progress)?.lease), false)
+                response(200, json(&table.renew(lease, renewal.progress)?), false)
             }
             (What::RenewMany, _) => {
                 response(200, json(&self.renew_many(&ringfence_protocol::json::from_slice(body)?)), false)
             }
-            (What::Heartbeat, _) => {
-                response(200, json(&self.heartbeat(&ringfence_protocol::json::from_slice(body)?)), false)
-            }
+            (What::Run, _) => response(200, json(&only_run()), false),
             (What::Release, Some(lease)) => {
                 response(200, json(&self.table().end(lease, EndReason::Released)?), false)
             }
@@ -68,7 +74,7 @@ impl Cluster {
         table.advance();
         let each = renewals.leases.iter().map(|renewal| {
             let renewed = table.renew(renewal.lease, renewal.progress);
-            let lease = renewed.as_ref().ok().map(|renewed| &renewed.lease);
+            let lease = renewed.as_ref().ok();
             let problem = renewed.as_ref().err();
             RenewalResult {
                 lease: renewal.lease,
@@ -81,27 +87,6 @@ impl Cluster {
             }
         });
         RenewedLeases { results: each.collect() }
-    }
-
-    fn heartbeat(&self, heartbeat: &Heartbeat) -> Heartbeats {
-        let mut table = self.table();
-        let mut beats = Heartbeats { renewed: Vec::new(), stalling: Vec::new(), ended: Vec::new() };
-        for id in table.held() {
-            let renewed = table.renew(id, heartbeat.progress.get(&id).copied()).unwrap();
-            let list = if renewed.moved { &mut beats.renewed } else { &mut beats.stalling };
-            let grant = renewed.lease.grant.filter(|_| heartbeat.grants);
-            let fence = renewed.lease.fence.unwrap();
-            list.push(RenewedLease {
-                lease: id,
-                fence,
-                expires_in_ms: renewed.lease.expires_in_ms,
-                grant,
-                frozen: None,
-            });
-        }
-        let ended = table.ended_uncleanly().into_iter();
-        beats.ended = ended.map(|(lease, reason)| EndedLease { lease, reason: Some(reason) }).collect();
-        beats
     }
 
     fn acquire(&self, seen: &Seen, request: &AcquireLease) -> Result<Response<Bytes>, Problem> {

@@ -43,12 +43,6 @@ pub(crate) enum Acquired {
     Waits,
 }
 
-/// Outcome of a renewal.
-pub(crate) struct Renewed {
-    pub(crate) lease: Lease,
-    pub(crate) moved: bool,
-}
-
 impl Table {
     /// Handles an acquire request.
     pub(crate) fn acquire(&mut self, key: &str, request: &AcquireLease) -> Result<Acquired, Problem> {
@@ -101,17 +95,17 @@ impl Table {
     }
 
     /// Renews a lease. Call [`advance`](Self::advance) first, once per batch.
-    pub(crate) fn renew(&mut self, id: LeaseId, progress: Option<u64>) -> Result<Renewed, Problem> {
+    pub(crate) fn renew(&mut self, id: LeaseId, progress: Option<u64>) -> Result<Lease, Problem> {
         let grant = self.grants + 1;
         let entry = self.entry(id)?;
         if let Some(problem) = over(&entry.lease) {
             return Err(problem);
         }
-        let moved = entry.renew(progress);
+        entry.renew(progress);
         entry.lease.grant = Some(format!("grant-{id}-{grant}"));
         let lease = entry.now();
         self.grants = grant;
-        Ok(Renewed { lease, moved })
+        Ok(lease)
     }
 
     pub(crate) fn end(&mut self, id: LeaseId, reason: EndReason) -> Result<Lease, Problem> {
@@ -134,13 +128,6 @@ impl Table {
     pub(crate) fn held(&mut self) -> Vec<LeaseId> {
         self.advance();
         self.live.iter().copied().collect()
-    }
-
-    pub(crate) fn ended_uncleanly(&mut self) -> Vec<(LeaseId, EndReason)> {
-        self.advance();
-        let ended =
-            |entry: &Entry| Some((entry.lease.id, entry.lease.reason.filter(|reason| !reason.is_clean())?));
-        self.entries.values().filter_map(ended).collect()
     }
 
     pub(crate) fn lease(&mut self, id: LeaseId) -> Option<Lease> {
