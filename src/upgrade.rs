@@ -1,4 +1,4 @@
-//! The limits of an upgrade: the feature levels and peers that a node serves, and the old form of an audit record.
+//! The limits of an upgrade: the feature levels that a node serves, and the old form of an audit record.
 use ringfence_core::{Features, Refusal, level};
 use ringfence_protocol::upgrade::sentences;
 
@@ -19,13 +19,6 @@ pub(crate) fn unserved_problem(feature_level: u32) -> String {
 /// The next step after [`unserved_problem`].
 pub(crate) const UNSERVED_REMEDY: &str = "the level rises once every member supports it, so start all members with this \
     release, and remove any dead one with `ringfence cluster remove ID`";
-
-/// Whether a node accepts a peer that offers an earlier protocol version than its own.
-///
-/// A node of 0.1.9 speaks version 10, but offers 9 in its probes, and until it has replayed its log.
-pub(crate) const fn accepts_earlier_peer_version(version: u16) -> bool {
-    version == 9
-}
 
 /// Returns the sentence that the audit record of a rejected write had before records had typed causes.
 pub(crate) fn rejection_sentence(refusal: &Refusal, feature_level: u32) -> Option<String> {

@@ -9,13 +9,11 @@ from . import rust
 
 # Code that no release contains.
 TEST_CODE = re.compile(r"\b(?:tests|testkit|scenarios|simulation|planted)\b")
-# An S3 storage class, a switch of debug builds, a mistaken name that gets a warning, a removed one that
-# gets an error, and GitHub's errors.
+# An S3 storage class, a switch of debug builds, a mistaken name that gets a warning, and GitHub's errors.
 IGNORED = {
     "DEEP_ARCHIVE",
     "RINGFENCE_TEST_PORTABLE",
     "RINGFENCE_DATA_DIR",
-    "RINGFENCE_NOTEBOOK",
     "RATE_LIMIT",
     "RATE_LIMITED",
     "SERVICE_UNAVAILABLE",

@@ -99,7 +99,7 @@ pub fn has_credential(stored: &Json) -> bool {
     let stored = stored.value();
     let response = stored.get(UNCONFIRMED).unwrap_or(&stored);
 
-    // A gateway of 0.1.9 sets no flag.
+    // A response that 0.1.9 has stored has no flag.
     let body = || serde_json::from_str(response["text"].as_str()?).ok();
     response[HAS_CREDENTIAL] == true || body().is_some_and(|body| contains_credential(&body))
 }

@@ -6,7 +6,6 @@
 //! - Its data directory was wiped, because it may have lost votes and entries that it acknowledged.
 //! - It has a different audit key, because its journal would differ and, as leader, it would sign tree heads
 //!   that match no other node's journal.
-use crate::upgrade;
 use ringfence_audit::KeyName;
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use serde::{Deserialize, Serialize};
@@ -220,7 +219,7 @@ fn check(
     hello: &Hello,
     standing: &MembershipStatus,
 ) -> Result<Option<ClusterIdentity>, HelloRefusal> {
-    if hello.version != PEER_VERSION && !upgrade::accepts_earlier_peer_version(hello.version) {
+    if hello.version != PEER_VERSION {
         return Err(HelloRefusal::Version { ours: PEER_VERSION, theirs: hello.version });
     }
     if hello.name != local.name {
@@ -319,9 +318,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_versions_that_this_and_the_previous_release_offer_are_accepted() {
+    fn only_the_own_version_is_accepted() {
         let is_accepted = |version| refusal(&local(), &Hello { version, ..hello() }).is_none();
-        assert_eq!([8, 9, PEER_VERSION, PEER_VERSION + 1].map(is_accepted), [false, true, true, false]);
+        assert_eq!([PEER_VERSION - 1, PEER_VERSION, PEER_VERSION + 1].map(is_accepted), [false, true, false]);
     }
 
     #[test]

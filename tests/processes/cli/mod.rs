@@ -9,7 +9,6 @@ mod ends;
 mod examples;
 mod exec;
 mod long_waits;
-mod mcp;
 mod operations;
 mod plan;
 mod queue;

@@ -16,13 +16,11 @@ use clap::Args;
 use ringfence_client::{Client, OperationFilter};
 use ringfence_exec::{Gateway, RelayOptions, relay};
 use ringfence_protocol::{OperationState, Reason, Role, Scope, api::Run, gateway::OperationKind};
-use std::{ffi::OsString, path::PathBuf, process::ExitCode};
+use std::{path::PathBuf, process::ExitCode};
 use tokio::io::{stdin, stdout};
 
 const NO_GATEWAY: &str = "there would be no tools; set --gateway for the tools of its MCP upstreams, or start the cluster \
     with `ringfence up --gateway FILE`";
-const NO_INTENT_STORE: &str = "--intent-store (RINGFENCE_NOTEBOOK) was removed with the lease and operation tools; see \
-    its task's outcomes with `ringfence op import DIR`, and then put the MCP server behind the gateway, or use a job";
 
 /// Serve the tools of a gateway's MCP upstreams over standard input and output.
 ///
@@ -32,9 +30,6 @@ const NO_INTENT_STORE: &str = "--intent-store (RINGFENCE_NOTEBOOK) was removed w
 #[command(after_help = "Example of the command in a host's configuration:
   ringfence mcp --cluster-dir /srv/ringfence-data --upstream notes")]
 pub(crate) struct McpArgs {
-    /// Rejected, because a task that continued without its store would repeat its writes.
-    #[arg(long, env = "RINGFENCE_NOTEBOOK", hide = true)]
-    intent_store: Option<OsString>,
     /// URL of the gateway. Default: the content of gateway.url in the cluster directory or profile.
     #[arg(long, value_name = "URL", env = "RINGFENCE_GATEWAY_URL")]
     gateway: Option<String>,
@@ -58,9 +53,6 @@ pub(crate) struct McpArgs {
 }
 
 pub(crate) async fn run(mut args: McpArgs, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
-    if args.intent_store.is_some() {
-        return Err(Failure::Usage(NO_INTENT_STORE.to_owned()));
-    }
     let url = gateway_url(args.gateway.take(), target)?;
     // A wrong directory would otherwise be reported as a missing gateway.
     target.urls()?;

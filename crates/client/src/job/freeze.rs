@@ -1,4 +1,5 @@
-//! The rejections that a freeze causes at a gateway, at the cluster and at an earlier guard. They only delay a write.
+//! The rejections that a freeze causes at a gateway, at the cluster and at a guard that ignores `frozen`. They only
+//! delay a write.
 use super::{JobError, StrictJob, write::header};
 use crate::{Call, hold::FREEZE_POLL};
 use bytes::Bytes;
@@ -20,7 +21,7 @@ impl StrictJob {
         }
         let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
 
-        // To a guard of 0.1.9, the grant of a frozen lease has expired.
+        // To a guard that ignores the claim `frozen`, the grant of a frozen lease has expired.
         if problem["error"] == ErrorCode::GrantExpired.as_str() {
             return self.taken.is_frozen();
         }

@@ -11,8 +11,6 @@ use std::path::{Path, PathBuf};
 
 /// Assumed key retention of a guarded upstream, well below the guard's default.
 const GUARD_RETENTION_MS: u64 = 3_600_000;
-const ON_ERROR_REMOVED: &str = "`on_error` was removed, because an equal call now gets a tool's first error instead of \
-    running again; delete it";
 
 fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
     if let Some(found) = LookAlike::in_toml_or_json(text) {
@@ -25,7 +23,6 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
         // The parser has no message for a stray carriage return.
         message: match error.message() {
             "" => "invalid character; end each line with LF or CRLF".to_owned(),
-            message if message.starts_with("unknown field `on_error`") => ON_ERROR_REMOVED.to_owned(),
             message => message.to_owned(),
         },
     }

@@ -350,17 +350,6 @@ pub struct GatewayStatus {
     /// The calls of MCP read tools that an inspection must repeat, in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tool_calls: Vec<String>,
-    /// Always true in a wait. Only for a rolling upgrade: without it, an earlier gateway checks no objects.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub checks_objects: bool,
-    /// Always true in a wait. Only for a rolling upgrade: without it, an earlier gateway omits the kinds `patch` and
-    /// `create`, and the `changes` of a report.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub has_finer_kinds: bool,
-    /// Always true in a wait and a read. Only for a rolling upgrade: without it, an earlier gateway reports no read
-    /// positions and no demands of a guard.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub tracks_positions: bool,
     /// The `Ringfence-Read-Position` to send with this attempt, if the write has asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<String>,

@@ -68,7 +68,6 @@ def check(binaries, tmp_path):
         (f'{COMMAND}\nmode = "explicit"', "", "`mode`"),
         ('url = "https://notes.test"', "", "`tools`"),
         (COMMAND, 'digest = "sha256:abc"', "tools.edit"),
-        (COMMAND, 'on_error = "unknown"', "was removed"),
         (COMMAND, 'kind = "delete"', "delete"),
         (COMMAND, 'method = "POST"', "method"),
         (COMMAND, "timeout_ms = 0", "timeout_ms"),

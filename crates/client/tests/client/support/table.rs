@@ -208,8 +208,8 @@ impl Entry {
         entry
     }
 
-    /// Renews the lease and returns whether any required progress was made.
-    fn renew(&mut self, progress: Option<u64>) -> bool {
+    /// Renews the lease.
+    fn renew(&mut self, progress: Option<u64>) {
         let now = Instant::now();
         let moved = self.stall.is_none() || progress > self.progress;
         if let Some(stall) = self.stall.filter(|_| moved) {
@@ -219,7 +219,6 @@ impl Entry {
         let ends = now + Duration::from_millis(self.lease.ttl_ms);
         let ends = [self.hold_end, self.stall_end].into_iter().flatten().fold(ends, Instant::min);
         self.ends = self.ends.max(ends);
-        moved
     }
 
     fn reason_when_due(&self) -> EndReason {

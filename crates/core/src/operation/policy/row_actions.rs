@@ -5,7 +5,7 @@
 //! and names the action in the summary's seal, whose MAC keeps a worker from removing it. Unlike a further action that the
 //! route declares, such an action does not concern the route's own resource, and the lease need not allow it.
 //!
-//! A guard of 0.1.9 finds only deletions, and also names `delete` as a further action.
+//! A stored operation from a guard of 0.1.9 has only deletions, and also names `delete` as a further action.
 use super::{
     input::{Part, PolicyInput, parts_of_operation},
     matching::{CREATE, DELETE, EDIT},
