@@ -8,11 +8,7 @@ use operate::{cluster, doctor, health, manual, serve};
 use ringfence_cli::{
     block_on,
     shared::{
-        connection::ConnectionArgs,
-        failure::{Failure, RetryMode},
-        input, output,
-        show::Output,
-        signals,
+        connection::ConnectionArgs, failure::Failure, input, output, report::RetryMode, show::Output, signals,
     },
 };
 use ringfence_exec::confine::init;
@@ -47,7 +43,7 @@ RINGFENCE_LOG sets the log filter, such as `debug`.";
 #[derive(Debug, Subcommand)]
 enum Command {
     Serve(serve::ServeArgs),
-    Up(up::UpArgs),
+    Up(up::args::UpArgs),
     Down(up::down::DownArgs),
     #[command(flatten)]
     Client(Box<ringfence_cli::Command>),

@@ -13,9 +13,7 @@ use agents::{exec, lease, mcp, op, plan, resource, run, watch};
 use clap::Subcommand;
 use services::{adoption, collide, gateway};
 use shared::{
-    connection::ConnectionArgs,
-    failure::{Failure, RetryMode},
-    show::Output,
+    connection::ConnectionArgs, failure::Failure, report::RetryMode, runtime::runtime, show::Output,
 };
 use start::{demo, ui};
 use std::{
@@ -27,7 +25,7 @@ use std::{
 #[expect(missing_docs, reason = "clap would show a doc comment instead of the command's own help")]
 #[expect(private_interfaces, reason = "only this crate reads the arguments")]
 pub enum Command {
-    Demo(demo::DemoArgs),
+    Demo(start::demo::args::DemoArgs),
     DemoTarget(demo::target::TargetArgs),
     Ui(ui::UiArgs),
     #[command(hide = true)]
@@ -128,9 +126,4 @@ pub fn block_on(work: impl Future<Output = Result<ExitCode, Failure>>) -> Result
     // Without `dyn`, tokio's scheduler would be compiled again for each command.
     let work: Pin<&mut dyn Future<Output = _>> = pin!(work);
     runtime()?.block_on(work)
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::local("failed to start the async runtime", error))
 }

@@ -10,12 +10,12 @@
 use crate::{
     backoff::Backoff,
     call::PreparedRequest,
-    clock::{BootInstant, Clock},
+    clock::BootInstant,
     error::Error,
+    link::Link,
     liveness::with_liveness_probe,
-    nodes::Ring,
     response::{ParsedResponse, Reply, read},
-    transport::{SendError, Transport},
+    transport::SendError,
 };
 use bytes::Bytes;
 use ringfence_protocol::{
@@ -39,14 +39,6 @@ const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const WAIT_SLACK: Duration = Duration::from_secs(1);
 /// Time after which a pending request is assumed to have been accepted by the node.
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
-
-/// The nodes, transport and clock shared by all calls of a client.
-#[derive(Debug)]
-pub(crate) struct Link {
-    pub(crate) ring: Ring,
-    pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) clock: Arc<dyn Clock>,
-}
 
 /// Result of one attempt.
 #[derive(Debug)]

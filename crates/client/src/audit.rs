@@ -159,7 +159,7 @@ impl Client {
 
     async fn export_from(&self, path: &str) -> Result<AuditExport, Error> {
         let node = self.link.ring.url(self.link.ring.preferred());
-        let exchange = self.link.transport.stream(self.outgoing(Call::get(path))?.at(node));
+        let exchange = self.link.transport.stream(self.credential.prepare(Call::get(path))?.at(node));
         let response = timeout(EXPORT_IDLE_TIMEOUT, exchange)
             .await
             .map_err(export_interrupted)?

@@ -1,5 +1,5 @@
 //! Errors returned by client calls.
-use crate::hold::Lost;
+use crate::lost::Lost;
 use ringfence_protocol::{ErrorCode, LeaseId, Problem, idempotency::IdempotencyKey};
 
 /// Error from a client call.
@@ -93,4 +93,15 @@ impl Error {
             Self::Unreachable { .. } | Self::TooLate { .. } | Self::Invalid(_) | Self::Lost(_) => false,
         }
     }
+}
+
+/// Returns whether a node may accept the same request later.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    let status = match error {
+        Error::Refused { problem, .. } => problem.status,
+        Error::Unreadable { status, .. } => *status,
+        Error::Unreachable { .. } | Error::Unknown { .. } => return true,
+        Error::TooLate { .. } | Error::Invalid(_) | Error::Lost(_) => return false,
+    };
+    status == 429 || status >= 500
 }

@@ -1,7 +1,6 @@
 //! The kinds of error on which a caller decides what to do next.
-use crate::{Error, Lost, job::JobError};
+use crate::{error::Error, lost::Lost};
 use ringfence_protocol::{ErrorCode, OperationState, Problem, problem::Applied};
-use std::iter::successors;
 
 /// The kind of an error of the client, a lease, a job or a guarded request.
 ///
@@ -49,32 +48,6 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    /// Returns the kind of an error, or of the first of its sources that has one.
-    ///
-    /// Use this for the error of a guarded request, and once `?` has converted an error:
-    ///
-    /// ```
-    /// # use ringfence_client::{ErrorKind, Lost};
-    /// let error = anyhow::Error::from(Lost::DeadlinePassed).context("failed to deploy");
-    /// assert_eq!(ErrorKind::of(&*error), ErrorKind::LeaseLost);
-    /// ```
-    #[must_use]
-    pub fn of(error: &(dyn std::error::Error + 'static)) -> Self {
-        successors(Some(error), |&error| error.source()).find_map(Self::of_link).unwrap_or(Self::Other)
-    }
-
-    fn of_link(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
-        #[cfg(feature = "reqwest")]
-        if let Some(kind) = crate::guarded::kind_of(error) {
-            return Some(kind);
-        }
-        if let Some(lost) = error.downcast_ref::<Lost>() {
-            return Some(Self::of_lost(lost));
-        }
-        let of_job = error.downcast_ref::<JobError>().map(JobError::kind);
-        of_job.or_else(|| error.downcast_ref::<Error>().map(Error::kind))
-    }
-
     pub(crate) const fn of_lost(lost: &Lost) -> Self {
         if matches!(lost, Lost::Frozen(_)) { Self::Frozen } else { Self::LeaseLost }
     }
@@ -132,4 +105,12 @@ impl Error {
             Self::Invalid(_) => ErrorKind::Other,
         }
     }
+}
+
+/// Replaces the usual meaning of a response, as its extension, if the client knows more.
+#[derive(Debug, Clone)]
+pub(crate) struct Diagnosis {
+    pub(crate) kind: ErrorKind,
+    /// The next step, unless the response's detail has it.
+    pub(crate) advice: Option<String>,
 }

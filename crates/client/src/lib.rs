@@ -67,24 +67,32 @@ mod api;
 mod attempts;
 mod audit;
 mod backoff;
+mod build_error;
 mod call;
+mod cancel;
+mod classify;
 mod client;
 mod clock;
 mod error;
+mod first_write;
 mod follow;
 #[cfg(feature = "reqwest")]
 mod guarded;
-mod header_budget;
 mod hold;
 pub mod job;
+mod job_error;
 mod kind;
+mod link;
 mod listing;
 mod liveness;
+mod lost;
 mod nodes;
+mod pending;
 mod query;
 mod reads;
 mod response;
 mod retry;
+mod route;
 mod run;
 #[doc(hidden)]
 pub mod settings;
@@ -100,22 +108,24 @@ mod write_set;
 
 pub use api::{Api, operations::OperationFilter};
 pub use audit::{AuditExport, AuditFilter, BackupStream};
+pub use build_error::{BuildError, MIN_DEADLINE};
 pub use call::{Call, fresh_key};
-pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, MIN_DEADLINE};
+pub use client::{Client, ClientBuilder, DEFAULT_DEADLINE};
 pub use clock::{BootInstant, Clock, SystemClock};
 pub use error::Error;
 pub use follow::{EventBatch, Follow, FollowState};
 #[cfg(feature = "reqwest")]
 pub use guarded::{Http, resources_to_read};
-#[doc(hidden)]
-pub use header_budget::fit_headers;
-pub use hold::{Authority, DEFAULT_TTL, LeaseView, Lost, Status, TakenJob};
+pub use hold::{Authority, DEFAULT_TTL, LeaseView, Status, TakenJob};
 #[doc(hidden)]
 pub use hold::{Ending, HeldLease, Hold, KeepAlive, TimingError};
 pub use kind::ErrorKind;
 pub use listing::Listing;
+pub use lost::Lost;
 pub use nodes::{NodeUrl, NodeUrlError};
 pub use query::{LeaseFilter, PageOf, RunFilter};
+#[doc(hidden)]
+pub use reads::budget::fit_headers;
 #[cfg(feature = "reqwest")]
 pub use reqwest;
 #[cfg(feature = "reqwest")]

@@ -1,5 +1,5 @@
 //! Lists that fetch their own pages.
-use crate::{Call, Client, Error, query::Query};
+use crate::{call::Call, client::Client, error::Error, query::Query};
 use futures_util::future::BoxFuture;
 use ringfence_protocol::api::{Page, QueuedLease};
 use serde::de::DeserializeOwned;

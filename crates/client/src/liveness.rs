@@ -4,7 +4,7 @@
 //! request would hang for its whole wait. The client therefore probes the node periodically. Other requests
 //! rely on the attempt timeout and are not probed.
 use crate::{
-    attempts::Link,
+    link::Link,
     transport::{Exchange, SendError},
 };
 use bytes::Bytes;

@@ -1,5 +1,5 @@
 //! TLS configuration: the trusted CA and the client certificate.
-use crate::client::BuildError;
+use crate::build_error::BuildError;
 use ringfence_connect::{SystemCas, follow_ca, follow_identity};
 use rustls::{
     ClientConfig, RootCertStore,

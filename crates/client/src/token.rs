@@ -1,4 +1,8 @@
 //! The credential of a client, as the value of its `Authorization` header.
+use crate::{
+    call::{Call, PreparedRequest},
+    error::Error,
+};
 use http::HeaderValue;
 #[cfg(feature = "tls-no-provider")]
 use {
@@ -42,5 +46,23 @@ impl Token {
             #[cfg(feature = "tls-no-provider")]
             Self::File(watched) => HeaderValue::clone(&watched.get()),
         }
+    }
+}
+
+/// A token, and the form of the grants that its calls ask for.
+#[derive(Debug, Clone)]
+pub(crate) struct Credential {
+    pub(crate) token: Option<Token>,
+    pub(crate) compact_grants: bool,
+}
+
+impl Credential {
+    /// Encodes a call with this credential.
+    pub(crate) fn prepare(&self, call: Call) -> Result<PreparedRequest, Error> {
+        let mut request = call.outgoing(self.token.as_ref().map(Token::header).as_ref())?;
+        if self.compact_grants {
+            request.headers.append("prefer", HeaderValue::from_static("compact-grant"));
+        }
+        Ok(request)
     }
 }

@@ -164,6 +164,15 @@ impl Verdict {
     }
 }
 
+pub(crate) fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> {
+    response.headers().get(name)?.to_str().ok()
+}
+
+/// Returns what a response proves about its key, or `None` if the outcome is unknown.
+pub(crate) fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
+    Verdict::of(response, Earlier::Unseen).evidence
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

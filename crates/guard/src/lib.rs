@@ -216,48 +216,52 @@ pub mod effects;
 mod error;
 mod fence;
 mod guard;
+mod headers;
 mod history;
 #[cfg(feature = "axum")]
 pub mod http;
 pub mod idempotency;
 mod precondition;
 mod protection;
+mod realm;
 mod refusal;
 pub mod store;
 #[cfg(any(feature = "axum", feature = "cluster-no-provider"))]
 mod telemetry;
 pub mod testing;
-mod upgrade;
+mod transaction;
 pub mod verify;
 mod write;
 
 pub use admission::{Admission, Effect, Verdict};
 pub use amount::Amount;
 pub use effects::external::{Claim, Claimed, EffectOutcome, ExternalEffect};
-pub use effects::receipt::{RECEIPT_TYPE, Receipt, Stage, Trace, for_cluster as receipt_for_cluster};
+pub use effects::receipt::{RECEIPT_TYPE, Receipt, Stage, for_cluster as receipt_for_cluster};
 pub use error::GuardError;
-pub use fence::high_water_marks::{FenceState, KnownIncarnation, ModeMarks, Realm, ScopeMarks};
+pub use fence::high_water_marks::{FenceState, KnownIncarnation, ModeMarks, ScopeMarks};
 pub use fence::{Expiry, Permit, decide};
-pub use guard::{Admitted, Guard, RetentionConfig};
+pub use guard::{Guard, RetentionConfig};
 pub use history::{ClusterDecision, Reseeded, UndecidedCluster};
-pub use idempotency::attempt::Attempt;
+pub use idempotency::attempt::{Attempt, Trace};
 pub use idempotency::command::{Command, Request};
 pub use idempotency::response::{Done, Outcome, WriteResponse};
 pub use idempotency::{Holder, Record, RecordId, StoredResponse};
 pub use precondition::etag::Version;
-pub use precondition::{Expected, Freshness, MissingVersion, Preconditions, Versions};
-pub use refusal::{MissingPrecondition, Reason, Refusal, StaleCause, Unauthenticated};
+pub use precondition::{Expected, Freshness, Preconditions, Versions};
+pub use realm::Realm;
+pub use refusal::{MissingPrecondition, MissingVersion, Reason, Refusal, StaleCause, Unauthenticated};
 pub use ringfence_protocol as protocol;
+pub use store::MemoryStore;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub use store::postgres;
 #[cfg(feature = "sled")]
 pub use store::sled::SledStore;
 #[cfg(feature = "sqlite")]
 pub use store::sqlite;
-pub use store::{MemoryStore, Transaction};
+pub use transaction::Transaction;
 pub use verify::keys::Keys;
 pub use verify::{VerifiedApproval, VerifiedGrant, Verifier};
-pub use write::Write;
+pub use write::{Admitted, Write};
 
 /// Compiles the examples in the guides.
 #[cfg(all(

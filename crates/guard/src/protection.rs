@@ -1,6 +1,9 @@
 //! Writes to tables that `ringfence.protect` has given triggers. The rules are in `sql/`.
 use crate::{
-    Attempt, Version, WriteResponse, effects::receipt::Written, idempotency::response::VERSION_HEADER,
+    effects::receipt::Written,
+    headers::VERSION_HEADER,
+    idempotency::{attempt::Attempt, response::WriteResponse},
+    precondition::etag::Version,
 };
 use ringfence_protocol::{
     CHANGED_HEADER, CREATED_HEADER, ErrorCode, Problem, READ_POSITION_HEADER, RESOURCE_HEADER,
@@ -18,17 +21,6 @@ pub(crate) struct Protection {
     pub(crate) version: Option<Version>,
     /// The response's `Ringfence-Read-Position`.
     pub(crate) position: Option<String>,
-}
-
-/// The read positions of a write to a service that uses them, and what its route does with them.
-#[cfg(any(feature = "postgres", feature = "sqlx"))]
-#[derive(Debug, Clone)]
-pub(crate) struct Positions {
-    /// The request's header, which may be empty.
-    pub(crate) header: String,
-    pub(crate) is_checked: bool,
-    pub(crate) needs_direct_read: bool,
-    pub(crate) disregards_independent: bool,
 }
 
 impl Protection {

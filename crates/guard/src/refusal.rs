@@ -1,7 +1,5 @@
 //! Rejection reasons and their client-facing messages.
-use crate::{
-    idempotency::response::KEPT_HEADERS, precondition::MissingVersion, verify::approval::BOUND_FIELDS,
-};
+use crate::headers::KEPT_HEADERS;
 use ringfence_protocol::{
     Action, ErrorCode, Fence, LeaseId, Mode, OperationState, Problem, ResourceChanges, ResourceId, Scope,
     idempotency::{KeyError, KeyWarning},
@@ -517,3 +515,35 @@ impl From<Refusal> for Problem {
         problem
     }
 }
+
+/// The reason a write has no usable version precondition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MissingVersion {
+    /// There is no precondition.
+    #[error(
+        "the version is missing: read the resource and send its ETag in `If-Match`, or `If-None-Match: *` to create"
+    )]
+    Missing,
+    /// `If-Match: *` does not specify a version.
+    #[error("`If-Match: *` does not specify a version: read the resource and send its ETag")]
+    AnyVersion,
+    /// `If-None-Match` with entity tags only excludes versions.
+    #[error(
+        "`If-None-Match` with entity tags does not specify an expected version: read the resource \
+         and send its ETag in `If-Match`"
+    )]
+    OnlyExcluded,
+}
+
+/// Names of the properties that an approval binds. The SQL functions return the same strings on a mismatch.
+pub(crate) const BOUND_FIELDS: [&str; 8] = [
+    "the principal",
+    "the command",
+    "the key",
+    "the resource",
+    "the action",
+    "the version",
+    "the run",
+    "the summary",
+];

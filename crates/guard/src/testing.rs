@@ -1,5 +1,8 @@
 //! Grants for a service's own tests, which then need no cluster.
-use crate::{Guard, Keys, Verifier};
+use crate::{
+    guard::Guard,
+    verify::{Verifier, keys::Keys},
+};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId,
     api::{Actions, Authority},

@@ -1,7 +1,7 @@
 //! An admitted write and its commit or rollback.
 use crate::{
+    admission::{Effect, Verdict},
     effects::{
-        external::stable_key,
         outbox::{OutboxMessage, Sender},
         receipt::{Receipt, Stage},
     },
@@ -13,13 +13,15 @@ use crate::{
         attempt::Attempt,
         preview,
         response::{Done, Outcome, WriteResponse},
+        stable_key,
     },
     precondition::{etag::Version, newest_of},
     protection::prepare_for_check,
     refusal::Reason,
-    store::{
-        Transaction,
+    transaction::{
+        InProcess, Transaction,
         calls::{FailedWrite, FailureCause, FinishedWrite, WriteError},
+        poll_once,
     },
 };
 use ringfence_protocol::{ErrorCode, OperationState, Problem, api::MAX_CHANGED_FIELDS, problem::Applied};
@@ -291,7 +293,7 @@ impl<S: Transaction> Write<S> {
             GuardError::Refused(refusal) => {
                 if let Reason::StaleVersion { expected, .. } = &mut refusal.reason {
                     if expected.is_none() && self.attempt.is_protected {
-                        *expected = self.attempt.expected().and_then(crate::Expected::sent);
+                        *expected = self.attempt.expected().and_then(crate::precondition::Expected::sent);
                     }
                     cause.seen_version = expected.as_deref().and_then(newest_of);
                 }
@@ -378,16 +380,101 @@ impl<S> Write<S> {
     }
 
     /// Ends a write whose record the store has turned into a claim. The caller commits the transaction.
-    pub(crate) fn into_claim(self) -> (S, Guard, crate::Claim) {
-        (self.transaction, self.guard, crate::Claim { record: self.record, attempt: self.attempt })
+    pub(crate) fn into_claim(self) -> (S, Guard, crate::effects::external::Claim) {
+        (
+            self.transaction,
+            self.guard,
+            crate::effects::external::Claim { record: self.record, attempt: self.attempt },
+        )
     }
 }
 
-impl<S: crate::store::InProcess> Write<S> {
+impl<S: crate::transaction::InProcess> Write<S> {
     /// Returns the version that follows `current`, and that no restore can have lost. Returns `None` on overflow.
     ///
     /// On PostgreSQL, use the SQL function `ringfence.next_version`.
     pub fn version_after(&self, current: Option<Version>) -> Option<Version> {
         Version::new(current.map_or(0, Version::get).max(self.permit.version_floor) + 1)
+    }
+}
+
+/// The result of admitting an attempt, before the service writes.
+#[derive(Debug)]
+#[must_use = "the write is rolled back unless `finish` is called"]
+pub enum Admitted<S> {
+    /// The write may proceed.
+    Write(Box<Write<S>>),
+    /// No write is needed: return this stored or preview result.
+    Done(Done),
+}
+
+impl Guard {
+    /// Checks an attempt within a transaction begun by the service.
+    ///
+    /// The checks run in this order: idempotency key, scope and action, fence, expiry, conflicting
+    /// operations, approval.
+    ///
+    /// A completed operation returns its stored response. A rejected attempt still commits its high-water
+    /// marks. A permitted attempt returns a [`Write`], whose statements must check the version unless the attempt is
+    /// [protected](Attempt::protected).
+    ///
+    /// # Errors
+    /// Returns [`GuardError::Refused`] if a check fails, and [`GuardError::Busy`] or [`GuardError::Store`] if
+    /// the store fails.
+    pub async fn admit<S: Transaction>(
+        &self,
+        mut transaction: S,
+        attempt: &Attempt,
+    ) -> Result<Admitted<S>, GuardError<S::Error>> {
+        let attempt = attempt.identified(&mut transaction).await?;
+        let attempt = &*attempt;
+        match self.check_attempt(&mut transaction, attempt, Effect::Inside).await? {
+            Verdict::Permitted { permit, record } => {
+                permit.protection.require(attempt)?;
+                let write = Write::new(transaction, self, attempt, permit, *record);
+                match &attempt.doubt {
+                    None => Ok(Admitted::Write(Box::new(write))),
+                    Some(doubt) => write.finish(Err(doubt.clone().into())).await.map(Admitted::Done),
+                }
+            }
+            Verdict::Refused(reason) => self.refuse(transaction, attempt, reason).await.map(Admitted::Done),
+            Verdict::Done(_) if attempt.preview => {
+                preview::build_result(attempt, None, None).map(Admitted::Done)
+            }
+            Verdict::Done(done) => {
+                let receipt = Receipt::of(attempt, Stage::Replayed, self.now_unix_ms()).with_result(&done);
+                self.commit(transaction, &receipt).await?;
+                Ok(Admitted::Done(done))
+            }
+        }
+    }
+
+    /// Admits an attempt, runs `write` and commits, for in-process stores.
+    ///
+    /// `write` must check the version in its statement's predicate. It must also propagate every database
+    /// error, because any of them may have aborted the transaction. If it panics, the transaction is rolled
+    /// back.
+    ///
+    /// # Errors
+    /// See [`Guard::admit`] and [`Write::finish`].
+    pub fn write<S, W>(
+        &self,
+        transaction: S,
+        attempt: &Attempt,
+        write: W,
+    ) -> Result<Done, GuardError<S::Error>>
+    where
+        S: InProcess,
+        W: FnOnce(&mut Write<S>) -> Result<WriteResponse, GuardError<S::Error>>,
+    {
+        poll_once(async {
+            match self.admit(transaction, attempt).await? {
+                Admitted::Done(done) => Ok(done),
+                Admitted::Write(mut permitted) => {
+                    let outcome = write(&mut permitted);
+                    permitted.finish(outcome).await
+                }
+            }
+        })
     }
 }

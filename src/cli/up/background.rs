@@ -1,7 +1,7 @@
 //! The global cluster, which no person watches: it finds free ports, limits its own files, and ends if its node does.
 use super::{
-    POLL,
     layout::{self, Layout},
+    nodes::POLL,
 };
 use ringfence_cli::shared::{
     failure::Failure,
@@ -11,14 +11,6 @@ use ringfence_cli::shared::{
 use ringfence_process::lock::{DirectoryLock, LockError};
 use std::{fs, io, net::TcpListener, path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
-
-/// The node's further settings, which bound its disk use. A single node needs no quick heartbeat.
-pub(super) const SETTINGS: [(&str, &str); 4] = [
-    ("RINGFENCE_AUDIT_KEEP_DAYS", "90"),
-    ("RINGFENCE_RAFT_SNAPSHOT_EVERY", "10000"),
-    ("RINGFENCE_RAFT_HEARTBEAT_MS", "2000"),
-    ("RINGFENCE_RAFT_ELECTION_MS", "6000"),
-];
 const PORT_FILE: &str = "gateway.port";
 const MAX_LOG_BYTES: u64 = 4 << 20;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,8 +1,7 @@
 //! `ringfence down`
 use clap::Args;
-use ringfence_cli::services::gateway::store;
 use ringfence_cli::shared::{
-    connection::ConnectionArgs, discovery::DEFAULT_DIR, failure::Failure, global::Global,
+    connection::ConnectionArgs, discovery::DEFAULT_DIR, failure::Failure, gateway_store, global::Global,
     local::CLUSTER_FILE, output, pid_file,
 };
 use ringfence_process::lock::{DirectoryLock, LockError};
@@ -30,7 +29,7 @@ pub(crate) fn run(target: &ConnectionArgs) -> Result<ExitCode, Failure> {
             )));
         }
         (stopped.is_some(), dir.clone())
-    } else if let Some(file) = store::nearest_config().filter(|_| !target.is_global) {
+    } else if let Some(file) = gateway_store::nearest_config().filter(|_| !target.is_global) {
         (false, file.with_file_name(DEFAULT_DIR))
     } else {
         let global = Global::paths()?;

@@ -12,9 +12,10 @@ use ringfence_cli::{
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     ops::Range,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 const DEFAULT_NODES: u16 = 3;
@@ -95,7 +96,7 @@ impl Layout {
             .iter()
             .flat_map(|ports| [ports.api, ports.peer])
             .map(|port| format!("127.0.0.1:{port}"));
-        if let Some(address) = addresses.find(|address| starts_now && super::nodes::is_listening(address)) {
+        if let Some(address) = addresses.find(|address| starts_now && is_listening(address)) {
             return Err(io::Error::other(format!(
                 "address {address} is already in use; stop the other `ringfence up`, or choose free ports with --port 0"
             )));
@@ -219,4 +220,14 @@ pub(super) fn free_port() -> io::Result<TcpListener> {
         }
     }
     TcpListener::bind("127.0.0.1:0")
+}
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+
+pub(super) fn is_listening(address: &str) -> bool {
+    address
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }

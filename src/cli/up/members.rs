@@ -1,14 +1,13 @@
 //! Members that joined a local cluster after it was created.
 use super::{
-    POLL,
-    nodes::{Nodes, is_listening},
-    wait_for_leader,
+    layout::is_listening,
+    nodes::{Nodes, POLL},
 };
 use crate::{config::Config, node::api_url};
 use ringfence_cli::shared::{failure::Failure, local::LocalNode, output};
 use ringfence_client::Client;
 use ringfence_protocol::api::ClusterStatus;
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 /// Finds the `node-N.toml` files in `dir` that do not belong to a founding node, in order of node ID.
 pub(super) fn added(dir: &Path, founders: &[LocalNode]) -> Result<Vec<LocalNode>, Failure> {
@@ -81,5 +80,31 @@ pub(super) async fn until_complete(
             ));
         }
         tokio::time::sleep(10 * POLL).await;
+    }
+}
+
+/// Maximum time to wait for a leader, and then for a node to be ready.
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the remaining nodes may take to elect a leader before an exited node is reported.
+const EXIT_GRACE: Duration = Duration::from_secs(5);
+
+/// Waits until the cluster reports a leader. Fails on timeout or if a node exits.
+async fn wait_for_leader(client: &Client, nodes: &mut Nodes) -> Result<ClusterStatus, Failure> {
+    let started = clock::monotonic();
+    loop {
+        // A node that exited may have been removed, which only a leader can confirm.
+        if started.elapsed() > EXIT_GRACE {
+            nodes.all_running()?;
+        }
+        match client.cluster().await {
+            Ok(response) if response.body.leader.is_some() => return Ok(response.body),
+            Err(error) if started.elapsed() > READY_TIMEOUT => return Err(error.into()),
+            Ok(_) if started.elapsed() > READY_TIMEOUT => {
+                return Err(Failure::Local(
+                    "the nodes are running but have not elected a leader; see their logs".to_owned(),
+                ));
+            }
+            Ok(_) | Err(_) => tokio::time::sleep(POLL).await,
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! `ringfence up`: runs a local cluster with one process per node.
+pub(super) mod args;
 mod background;
+mod directory;
 pub(crate) mod down;
 pub(crate) mod gateway;
 mod layout;
@@ -10,115 +12,26 @@ mod sample;
 
 pub(in crate::cli) use restore::ClusterDirectory;
 
-use crate::{
-    clock,
-    storage::lock::{DirectoryLock, LockError},
-};
-use clap::Args;
+use crate::{clock, storage::lock::DirectoryLock};
+use args::UpArgs;
+use directory::{check_count, locked, open_directory};
 use layout::Layout;
-use nodes::Nodes;
+use members::READY_TIMEOUT;
+use nodes::{Nodes, POLL};
 use ringfence_cli::{
-    services::gateway::store,
+    services::gateway::starter_policies,
     shared::{
         discovery::{DEFAULT_DIR, local_clusters},
         failure::Failure,
+        gateway_store,
         global::Global,
         local::{ClusterFile, URL_FILE, write_cluster_file},
         output, pid_file,
     },
 };
 use ringfence_client::Client;
-use ringfence_protocol::{
-    ErrorCode, Name, Role,
-    api::{ClusterStatus, CreateToken},
-};
-use std::{
-    collections::BTreeMap,
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt,
-    path::{Path, PathBuf},
-    process::ExitCode,
-    time::Duration,
-};
-
-/// Maximum time to wait for a leader, and then for a node to be ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the remaining nodes may take to elect a leader before an exited node is reported.
-const EXIT_GRACE: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(20);
-
-/// Run a local cluster, with one process per node, until interrupted.
-///
-/// Prints `ready` and the node URLs once a leader is elected. DIR/cluster.json then contains a token for each
-/// role and the node PIDs. Reusing DIR restarts the same cluster, even after a crash.
-///
-/// A node that exits is reported but not restarted. If this process is killed with SIGKILL, the nodes keep
-/// running; stop them using the PIDs in cluster.json.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  ringfence up
-  ringfence up --port 0 --dir /tmp/try
-  RINGFENCE_DIR=/tmp/try ringfence cluster status  # in another terminal, after `ready`")]
-pub(crate) struct UpArgs {
-    /// Number of nodes, 1 to 9; use an odd number. Default: 3, or the size of the existing cluster.
-    #[arg(long)]
-    nodes: Option<u16>,
-    /// Directory for the cluster's data, keys and logs. Reuse it to restart the same cluster.
-    #[arg(long, default_value = DEFAULT_DIR)]
-    dir: PathBuf,
-    /// API port of the first node, or 0 to pick free ports. Further nodes use consecutive ports, and peer
-    /// ports are 100 higher. An existing cluster keeps its ports. Default: 7101.
-    #[arg(long)]
-    port: Option<u16>,
-    /// Keep the cluster's data at this level during an upgrade, so that the upgrade can be rolled back.
-    /// Default: the newest level.
-    #[arg(long, env = "RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", value_name = "LEVEL", value_parser = parse_level)]
-    max_feature_level: Option<u32>,
-    /// Also run a gateway with this configuration file. `ringfence exec` then finds it in DIR. Default: without --dir,
-    /// the nearest gateway.toml on which you have run `ringfence gateway add`.
-    #[arg(long, value_name = "FILE")]
-    gateway: Option<PathBuf>,
-    /// Also run a gateway in front of a sample store, which commands under `ringfence exec` reach at `notes.test`.
-    #[arg(long, conflicts_with = "gateway")]
-    sample: bool,
-    /// Run the cluster of `gateway add --global`.
-    #[arg(long, hide = true)]
-    background: bool,
-}
-
-fn parse_level(text: &str) -> Result<u32, String> {
-    let level = text.parse().map_err(|_| "expected a whole number")?;
-    crate::config::check_max_feature_level(level).map(|()| level)
-}
-
-impl UpArgs {
-    /// Selects the configuration of `gateway add`, and the cluster beside it. A cluster in another directory, such
-    /// as that of a test, gets no real upstreams.
-    fn discover(&mut self) {
-        if self.dir != Path::new(DEFAULT_DIR) {
-            return;
-        }
-        if self.gateway.is_none() && !self.sample {
-            let is_here = |file: &PathBuf| file.parent() == std::env::current_dir().ok().as_deref();
-            self.gateway = store::nearest_config().filter(|file| !self.dir.exists() || is_here(file));
-            if let Some(file) = &self.gateway {
-                self.dir = file.with_file_name(DEFAULT_DIR);
-                return output::note(&format!("The gateway uses {}.", file.display()));
-            }
-            if Path::new(store::DEFAULT_CONFIG).exists() {
-                output::note(
-                    "note: gateway.toml is not used, because `gateway add` did not write it at this path; if you trust it, add --gateway gateway.toml",
-                );
-            }
-        }
-        if let Some(other) = local_clusters().next().filter(|_| !self.dir.exists()) {
-            output::note(&format!(
-                "note: this is a new cluster; to start the one above, add --dir {}",
-                other.display()
-            ));
-        }
-    }
-}
+use ringfence_protocol::{ErrorCode, Name, Role, api::CreateToken};
+use std::{collections::BTreeMap, fs, os::unix::fs::DirBuilderExt, path::Path, process::ExitCode};
 
 /// Runs the cluster until interrupted.
 ///
@@ -182,30 +95,6 @@ fn ignore_in_git(dir: &Path) -> Result<(), Failure> {
         .map_err(|error| Failure::local(&format!("failed to write {}", file.display()), error))
 }
 
-fn check_count(nodes: Option<u16>) -> Result<(), Failure> {
-    if nodes.is_some_and(|nodes| !(1..=9).contains(&nodes)) {
-        return Err(Failure::Usage("--nodes must be from 1 to 9".to_owned()));
-    }
-    Ok(())
-}
-
-fn locked(error: &LockError) -> Failure {
-    Failure::Local(match error {
-        LockError::InUse { directory } => format!(
-            "another `ringfence up` is running in {0}; use its cluster (RINGFENCE_DIR={0}), stop \
-             it, or choose another --dir",
-            directory.display()
-        ),
-        LockError::Io { .. } => error.to_string(),
-    })
-}
-
-fn open_directory(dir: &Path) -> Result<PathBuf, Failure> {
-    let failed = |error| Failure::local(&format!("failed to open directory {}", dir.display()), error);
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
-    fs::canonicalize(dir).map_err(failed)
-}
-
 async fn serve(
     dir: &Path,
     nodes: &mut Nodes,
@@ -234,7 +123,7 @@ async fn serve(
     };
     write_cluster_file(dir, &file).map_err(|error| Failure::local("failed to write cluster.json", error))?;
     if let Some(config) = &gateway.config {
-        store::install_policies(&store::secrets_of(config), dir).await?;
+        starter_policies::install_policies(&gateway_store::secrets_of(config), dir).await?;
     } else if let Ok(earlier) = fs::read_to_string(dir.join(ringfence_exec::confine::GATEWAY_PATH_FILE)) {
         output::note(&format!(
             "note: no gateway is started, although this cluster last had one with {earlier}"
@@ -255,27 +144,6 @@ async fn serve(
     }
     nodes.watch().await;
     Ok(())
-}
-
-/// Waits until the cluster reports a leader. Fails on timeout or if a node exits.
-async fn wait_for_leader(client: &Client, nodes: &mut Nodes) -> Result<ClusterStatus, Failure> {
-    let started = clock::monotonic();
-    loop {
-        // A node that exited may have been removed, which only a leader can confirm.
-        if started.elapsed() > EXIT_GRACE {
-            nodes.all_running()?;
-        }
-        match client.cluster().await {
-            Ok(response) if response.body.leader.is_some() => return Ok(response.body),
-            Err(error) if started.elapsed() > READY_TIMEOUT => return Err(error.into()),
-            Ok(_) if started.elapsed() > READY_TIMEOUT => {
-                return Err(Failure::Local(
-                    "the nodes are running but have not elected a leader; see their logs".to_owned(),
-                ));
-            }
-            Ok(_) | Err(_) => tokio::time::sleep(POLL).await,
-        }
-    }
 }
 
 /// Waits until a node serves clients. A cluster with old data first has to raise its feature level.

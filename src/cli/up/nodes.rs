@@ -1,11 +1,11 @@
 //! The node processes of a local cluster.
-use super::layout::log_file;
+use super::layout::{is_listening, log_file};
 use ringfence_cli::shared::{failure::Failure, local::LocalNode, output};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    net::{TcpStream, ToSocketAddrs},
+    net::ToSocketAddrs,
     process::{ExitStatus, Stdio},
     time::Duration,
 };
@@ -16,7 +16,6 @@ use tokio::{
 
 /// Time that a node has to shut down before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Number of log lines to show if a node fails to start.
 const TAIL_LINES: usize = 5;
 
@@ -33,7 +32,7 @@ impl Nodes {
     pub(super) fn start(
         nodes: Vec<LocalNode>,
         bootstrap: bool,
-        args: &super::UpArgs,
+        args: &super::args::UpArgs,
     ) -> Result<Self, Failure> {
         nodes.iter().try_for_each(require_free_ports)?;
         let mut running = Vec::new();
@@ -120,7 +119,7 @@ fn signal(node: &LocalNode, signal: Signal) {
     }
 }
 
-fn spawn(node: &LocalNode, bootstrap: bool, args: &super::UpArgs) -> std::io::Result<Child> {
+fn spawn(node: &LocalNode, bootstrap: bool, args: &super::args::UpArgs) -> std::io::Result<Child> {
     log_file(node).parent().map_or(Ok(()), fs::create_dir_all)?;
     let log = File::options().create(true).append(true).open(log_file(node))?;
     let mut command = Command::new(std::env::current_exe()?);
@@ -141,7 +140,7 @@ fn spawn(node: &LocalNode, bootstrap: bool, args: &super::UpArgs) -> std::io::Re
         // No person would stop the node if this process were killed. The pipe stays open for as long as it lives.
         let (reader, writer) = std::io::pipe()?;
         std::mem::forget(writer);
-        command.envs(super::background::SETTINGS).arg("--until-end-of-input").stdin(reader);
+        command.envs(SETTINGS).arg("--until-end-of-input").stdin(reader);
     }
     command.spawn()
 }
@@ -149,14 +148,6 @@ fn spawn(node: &LocalNode, bootstrap: bool, args: &super::UpArgs) -> std::io::Re
 fn is_setting(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     name.starts_with("RINGFENCE_") && name != "RINGFENCE_LOG"
-}
-
-pub(super) fn is_listening(address: &str) -> bool {
-    address
-        .to_socket_addrs()
-        .into_iter()
-        .flatten()
-        .any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
 
 fn require_free_ports(node: &LocalNode) -> Result<(), Failure> {
@@ -178,3 +169,13 @@ fn tail(node: &LocalNode) -> String {
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
 }
+
+pub(super) const POLL: Duration = Duration::from_millis(20);
+
+/// The node's further settings, which bound its disk use. A single node needs no quick heartbeat.
+pub(super) const SETTINGS: [(&str, &str); 4] = [
+    ("RINGFENCE_AUDIT_KEEP_DAYS", "90"),
+    ("RINGFENCE_RAFT_SNAPSHOT_EVERY", "10000"),
+    ("RINGFENCE_RAFT_HEARTBEAT_MS", "2000"),
+    ("RINGFENCE_RAFT_ELECTION_MS", "6000"),
+];

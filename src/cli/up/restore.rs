@@ -1,5 +1,8 @@
 //! Restores a local cluster directory. Existing node data is renamed, never deleted.
-use super::{layout::Layout, locked, open_directory};
+use super::{
+    directory::{locked, open_directory},
+    layout::Layout,
+};
 use crate::{
     cli::operate::cluster::restore::failed,
     raft::{self, RestoreOptions, RestoreOutcome, RestoredNode, Source},
@@ -27,7 +30,7 @@ impl ClusterDirectory {
     /// # Errors
     /// Fails if the directory is in use or inaccessible.
     pub(in crate::cli) fn open(dir: &Path, nodes: Option<u16>, port: Option<u16>) -> Result<Self, Failure> {
-        super::check_count(nodes)?;
+        super::directory::check_count(nodes)?;
         let dir = open_directory(dir)?;
         let lock = DirectoryLock::acquire(&dir).map_err(|error| locked(&error))?;
         let layout = Layout::open(&dir, nodes, port, false)?;

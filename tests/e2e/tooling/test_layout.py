@@ -81,7 +81,13 @@ def test_module_directories_use_mod_rs():
 
 @pytest.mark.parametrize(
     ("crate", "layers", "module", "imported"),
-    [("core", LAYERS, "lease", "lease/lessor"), ("gateway", (), "write", "upstream")],
+    [
+        ("core", LAYERS, "lease", "lease/lessor"),
+        ("gateway", (), "write", "upstream"),
+        ("guard", (), "guard", "admission"),
+        ("client", (), "job", "hold"),
+        ("cli", (), "agents", "shared"),
+    ],
 )
 def test_imports_are_acyclic(crate, layers, module, imported):
     graph = imports(REPOSITORY / "crates" / crate / "src", layers)
@@ -96,23 +102,35 @@ def test_imports_are_acyclic(crate, layers, module, imported):
 CORE = REPOSITORY / "crates/core/src"
 
 
-def module_of(file):
-    return tuple(part for part in file.relative_to(CORE).with_suffix("").parts if part not in ("mod", "lib"))
+@pytest.mark.parametrize(
+    ("directory", "importer", "imported"),
+    [
+        ("crates/core/src", "lease/lessor/queue", "lease/lessor"),
+        ("crates/guard/src", "http/layer", "http/route"),
+        ("crates/client/src", "job/step", "job/held"),
+        ("crates/cli/src", "shared/report", "shared/failure"),
+        ("src/cli", "cli/up/nodes", "cli/up/layout"),
+    ],
+)
+def test_the_files_of_a_folder_are_acyclic(directory, importer, imported):
+    root = REPOSITORY / directory
 
+    def module_of(file):
+        parts = file.relative_to(REPOSITORY).with_suffix("").parts
+        return tuple(part for part in parts[parts.index("src") + 1 :] if part not in ("mod", "lib"))
 
-def test_the_files_of_a_folder_of_the_core_are_acyclic():
-    modules = {module_of(file): file for file in CORE.rglob("*.rs") if "tests" not in module_of(file)}
+    modules = {module_of(file): file for file in root.rglob("*.rs") if "tests" not in module_of(file)}
     graph = defaultdict(set)
     for module, file in modules.items():
         for path in paths(TEST_ITEM.sub("", re.sub(r"pub\(in [^)]*\)", "", code(file)))):
             start = () if path[0] == "crate" else module[: len(module) - path.count("super")]
-            named = start + tuple(part for part in path if part not in ("crate", "super"))
-            while named not in modules:
+            named = start + tuple(part for part in path if part not in ("crate", "super", "self"))
+            while named and named not in modules:
                 named = named[:-1]
-            if named != module and modules[named].parent == file.parent:
-                graph[module].add(named)
+            if named in modules and named != module and modules[named].parent == file.parent:
+                graph["/".join(module)].add("/".join(named))
 
-    assert ("lease", "lessor") in graph["lease", "lessor", "queue"]
+    assert imported in graph[importer]
     TopologicalSorter(graph).prepare()
 
 

@@ -1,10 +1,11 @@
 //! `ringfence tenant`: sets up a tenant.
 use crate::shared::{
     connection::{self, ConnectionArgs},
-    failure::{Failure, certificate_advice},
+    failure::Failure,
     new_directory::NewDirectory,
     output,
     profile::{CA_FILE, PROFILE_FILE, Profile, token_file_name},
+    report::certificate_advice,
     show::{Output, print_result},
 };
 use clap::Subcommand;

@@ -3,10 +3,7 @@ use super::wait_notice;
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
-    input::{
-        flags::{duration_ms, explained},
-        scope,
-    },
+    input::{flags::duration_ms, scope, values::explained},
     listing::{Listed, Listing},
     options::Paging,
     output,

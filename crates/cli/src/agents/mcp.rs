@@ -1,8 +1,8 @@
 //! `ringfence mcp`: the tools of a gateway's MCP upstreams, over standard input and output.
 use super::{
+    command_run::CommandRun,
     exec::args::gateway_url,
-    own_run::{self, CommandRun},
-    run_file,
+    own_run, run_file,
     shared_run::{Agent, SharedRun},
 };
 use crate::shared::{
@@ -40,7 +40,7 @@ pub(crate) struct McpArgs {
     #[arg(long, value_name = "NAME")]
     upstream: Vec<String>,
     /// Scope that a new run may read and write; may be repeated. Default: any.
-    #[arg(long, value_name = "SCOPE", value_parser = flags::explained::<Scope>)]
+    #[arg(long, value_name = "SCOPE", value_parser = crate::shared::input::values::explained::<Scope>)]
     allow: Vec<Scope>,
     /// Name of the agent. Processes with the same --name and --allow share a run, one at a time, and one that finds it
     /// busy gets a further one, with the same reads and budgets. Default: the run is not shared, and is named mcp.

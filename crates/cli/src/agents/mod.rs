@@ -1,4 +1,5 @@
 //! Commands that coordinate agents.
+mod command_run;
 pub(crate) mod exec;
 pub(crate) mod job;
 pub(crate) mod lease;

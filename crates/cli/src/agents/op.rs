@@ -194,12 +194,6 @@ fn state(text: &str) -> Result<OperationState, String> {
     crate::shared::input::flags::keyword(text).parse().map_err(|()| format!("expected one of {}", words()))
 }
 
-pub(crate) fn value(text: &str) -> Result<Json, String> {
-    ringfence_protocol::json::value_from_slice(text.as_bytes())
-        .map(|value| Json::from(&value))
-        .map_err(|problem| problem.detail.clone())
-}
-
 impl CreateArgs {
     fn into_request(self) -> Result<(CreateOperation, IdempotencyKey), Failure> {
         let Self { resource, action, key, command, expected_version, business_key, lease, undoes, file } =

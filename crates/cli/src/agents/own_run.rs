@@ -1,5 +1,4 @@
 //! A run that a command creates for itself, or shares with other commands.
-use super::shared_run::SharedRun;
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Call, Client, Error};
 use ringfence_exec::git;
@@ -17,40 +16,6 @@ pub(super) const LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
 pub(super) const REJOIN_INTERVAL: Duration = Duration::from_secs(600);
 /// A command that ends within this time costs no further log entry.
 const FIRST_REPORT: Duration = Duration::from_secs(5);
-
-/// The run in which a command works, unless its caller already had one.
-pub(super) enum CommandRun {
-    /// Ends with the command.
-    Own(Run),
-    /// Passes to the agent's next command.
-    Shared(SharedRun),
-    /// Is also used by any other command with the same `--join`.
-    Joined(Run),
-}
-
-impl CommandRun {
-    pub(super) const fn run(&self) -> &Run {
-        match self {
-            Self::Own(run) | Self::Joined(run) | Self::Shared(SharedRun { run, .. }) => run,
-        }
-    }
-
-    pub(super) async fn keep(&self, client: &Client) -> ! {
-        match self {
-            Self::Own(run) => keep(client, run, false).await,
-            Self::Shared(shared) => shared.keep(client).await,
-            Self::Joined(run) => keep(client, run, true).await,
-        }
-    }
-
-    pub(super) async fn leave(&self, client: &Client) {
-        match self {
-            Self::Own(run) => end(client, run).await,
-            Self::Shared(shared) => shared.leave(client).await,
-            Self::Joined(_) => {}
-        }
-    }
-}
 
 /// Returns the label by which later runs are the same agent, and so own the commits of this one.
 pub(super) fn agent(is_named: bool) -> Option<Reason> {

@@ -77,7 +77,7 @@ pub(crate) enum RunCommand {
   ringfence exec --join cleanup -- ringfence run accept 'files/reports/tmp/**'")]
     Accept {
         /// Resource, or subtree that ends in `/**`.
-        #[arg(value_parser = crate::shared::input::flags::explained::<Scope>)]
+        #[arg(value_parser = crate::shared::input::values::explained::<Scope>)]
         scope: Scope,
         /// ID of a run that you created, or name of a job that a worker holds. Not needed with a run credential.
         #[arg(long)]

@@ -48,7 +48,7 @@ pub(crate) struct UndoArgs {
     #[arg(long)]
     apply: bool,
     /// Resource, or subtree that ends in `/**`, to which the undo is limited; may be repeated. Default: all.
-    #[arg(long, value_parser = crate::shared::input::flags::explained::<Scope>)]
+    #[arg(long, value_parser = crate::shared::input::values::explained::<Scope>)]
     scope: Vec<Scope>,
     /// Also undo the objects that the preview holds back. This can split related objects, or delete a last copy.
     #[arg(long)]

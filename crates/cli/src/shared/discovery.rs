@@ -1,24 +1,11 @@
 //! The search for a local cluster from the working directory upwards.
-use super::{connection::ConnectionArgs, failure::Failure, global::Global};
-use crate::services::gateway::store;
-use ringfence_exec::git::{linked_worktree, working_tree};
+use super::{
+    connection::ConnectionArgs, failure::Failure, gateway_store::Store, global::Global, local::upwards,
+};
 use std::{fs::Metadata, os::unix::fs::MetadataExt, path::PathBuf, sync::OnceLock};
 
 /// The directory of a local cluster, if no other is given.
 pub const DEFAULT_DIR: &str = "ringfence-data";
-
-/// Returns the path of `name` in the working directory and in each directory above it. If a linked worktree has none,
-/// that in its main checkout follows.
-pub(crate) fn upwards(name: &str) -> Vec<PathBuf> {
-    let working = std::env::current_dir().unwrap_or_default();
-    let mut paths: Vec<_> = working.ancestors().map(|directory| directory.join(name)).collect();
-    if !paths.iter().any(|path| path.exists()) {
-        paths.extend(
-            working_tree(&working).and_then(linked_worktree).map(|(_, shared)| shared.with_file_name(name)),
-        );
-    }
-    paths
-}
 
 /// Returns the user's local clusters, the nearest first.
 pub fn local_clusters() -> impl Iterator<Item = PathBuf> {
@@ -57,5 +44,15 @@ impl ConnectionArgs {
             })
             .clone()
             .map_err(Failure::Local)
+    }
+}
+
+impl Global {
+    /// A configuration that has only been copied from another machine does not count.
+    pub(crate) fn existing() -> Option<Self> {
+        Self::paths().ok().filter(|it| {
+            it.config.exists()
+                && (it.dir.exists() || Store::of(&it.config).is_ok_and(|store| store.is_in_use()))
+        })
     }
 }

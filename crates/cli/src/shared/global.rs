@@ -1,6 +1,9 @@
 //! The set-up of `gateway add --global`: one node and one gateway for all of a user's directories, started on demand.
-use super::{failure::Failure, local::URL_FILE, output, pid_file};
-use crate::services::gateway::store::{DEFAULT_CONFIG, Store};
+use super::{
+    failure::Failure,
+    local::{DEFAULT_CONFIG, URL_FILE},
+    output, pid_file,
+};
 use ringfence_process::lock::DirectoryLock;
 use std::{
     env,
@@ -43,14 +46,6 @@ impl Global {
         Ok(Self {
             config: xdg_directory("XDG_CONFIG_HOME", ".config")?.join(DEFAULT_CONFIG),
             dir: xdg_directory("XDG_STATE_HOME", ".local/state")?.join("cluster"),
-        })
-    }
-
-    /// A configuration that has only been copied from another machine does not count.
-    pub(crate) fn existing() -> Option<Self> {
-        Self::paths().ok().filter(|it| {
-            it.config.exists()
-                && (it.dir.exists() || Store::of(&it.config).is_ok_and(|store| store.is_in_use()))
         })
     }
 

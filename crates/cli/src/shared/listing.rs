@@ -1,9 +1,7 @@
 //! The `list` commands. A table leads with what is active and newest, while JSON is the API's own page.
 use super::{
-    connection::ConnectionArgs,
     failure::Failure,
     options::Paging,
-    runs::{self, RunArg},
     show::{Output, Rows, show},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -11,7 +9,7 @@ use ringfence_client::{ApiResponse, Call, Client, Error, PageOf};
 use ringfence_protocol::api::{
     Approval, DEFAULT_PAGE, Lease, LeaseState, MAX_PAGE, Operation, Page, Run, Token,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use std::{cmp::Reverse, process::ExitCode};
 
 /// An object that can be listed.
@@ -74,7 +72,7 @@ impl Listed for Token {
 /// A request for a list, with its query parameters.
 #[derive(Clone)]
 pub(crate) struct Listing<'a> {
-    client: &'a Client,
+    pub(super) client: &'a Client,
     parameters: Vec<(&'static str, String)>,
 }
 
@@ -122,28 +120,6 @@ impl<'a> Listing<'a> {
         let query =
             query.map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
         format!("{path}?{}", Vec::from_iter(query).join("&"))
-    }
-
-    /// Prints the objects of a run, of all attempts at a job, or without `run` those of all runs.
-    pub(crate) async fn show_of_run<T: Listed + Serialize>(
-        self,
-        target: &ConnectionArgs,
-        run: Option<RunArg>,
-        paging: Paging,
-        how: Output,
-    ) -> Result<ExitCode, Failure> {
-        let id = match run {
-            None => None,
-            Some(RunArg::Id(id)) => Some(id),
-            Some(RunArg::Job(name)) => {
-                let url_of = |run| self.clone().with("run", Some(run)).url(T::PATH);
-                let mut items = runs::list_of_job::<T>(self.client, &name, paging, url_of).await?;
-                items.sort_by_key(|item| item.position().0);
-                items.dedup_by_key(|item| item.position().0);
-                return runs::show_list(target, how, items).await;
-            }
-        };
-        runs::show_named(target, how, &self.with("run", id).page::<T>(paging, how).await?).await
     }
 
     async fn by_group<T: Listed>(&self, (mut group, position): (usize, &str), limit: usize) -> Response<T> {

@@ -1,9 +1,10 @@
 //! `cluster.json`, which has the connection details of a local cluster, and atomic writes of private files.
 use super::failure::Failure;
+use ringfence_exec::git::{linked_worktree, working_tree};
 use std::{
     fs,
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
 };
 use tempfile::NamedTempFile;
 
@@ -65,3 +66,19 @@ pub fn temporary_file(file: &Path) -> io::Result<NamedTempFile> {
     prefix.push(".");
     tempfile::Builder::new().prefix(&prefix).suffix(".tmp").tempfile_in(file.parent().unwrap_or(file))
 }
+
+/// Returns the path of `name` in the working directory and in each directory above it. If a linked worktree has none,
+/// that in its main checkout follows.
+pub(crate) fn upwards(name: &str) -> Vec<PathBuf> {
+    let working = std::env::current_dir().unwrap_or_default();
+    let mut paths: Vec<_> = working.ancestors().map(|directory| directory.join(name)).collect();
+    if !paths.iter().any(|path| path.exists()) {
+        paths.extend(
+            working_tree(&working).and_then(linked_worktree).map(|(_, shared)| shared.with_file_name(name)),
+        );
+    }
+    paths
+}
+
+/// The name of a project's gateway configuration.
+pub const DEFAULT_CONFIG: &str = "gateway.toml";

@@ -2,7 +2,7 @@
 use super::{
     connection::ConnectionArgs,
     failure::Failure,
-    listing::Listing,
+    listing::{Listed, Listing},
     options::Paging,
     output,
     show::{self, Output, Rows, columns, optional, print_result},
@@ -273,6 +273,30 @@ where
     let page = Page { items, next_cursor: None };
     let table = if how == Output::Table { named_table(target, &page).await } else { String::new() };
     print_result(how, &page, || table).map(|()| ExitCode::SUCCESS)
+}
+
+impl<'a> Listing<'a> {
+    /// Prints the objects of a run, of all attempts at a job, or without `run` those of all runs.
+    pub(crate) async fn show_of_run<T: Listed + Serialize>(
+        self,
+        target: &ConnectionArgs,
+        run: Option<RunArg>,
+        paging: Paging,
+        how: Output,
+    ) -> Result<ExitCode, Failure> {
+        let id = match run {
+            None => None,
+            Some(RunArg::Id(id)) => Some(id),
+            Some(RunArg::Job(name)) => {
+                let url_of = |run| self.clone().with("run", Some(run)).url(T::PATH);
+                let mut items = runs::list_of_job::<T>(self.client, &name, paging, url_of).await?;
+                items.sort_by_key(|item| item.position().0);
+                items.dedup_by_key(|item| item.position().0);
+                return runs::show_list(target, how, items).await;
+            }
+        };
+        runs::show_named(target, how, &self.with("run", id).page::<T>(paging, how).await?).await
+    }
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
 //! Typed API methods. Each sends one request, with the retry semantics of [`Call`].
 pub(crate) mod operations;
+mod streams;
 
 use crate::{
     call::{Call, fresh_key},
+    cancel::CancelOnDrop,
     client::Client,
+    clock::millis,
     error::Error,
-    hold::CancelOnDrop,
     query::{LeaseFilter, PageOf, Query, RunFilter},
     response::ApiResponse,
-    wait::millis,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Reason, ResourceId, RunId, TokenId,
@@ -19,7 +20,7 @@ use ringfence_protocol::{
     },
     idempotency::IdempotencyKey,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// The number of tokens that one call creates before it gives up on receiving a secret.
 const MAX_LOST_SECRETS: usize = 5;
@@ -156,7 +157,8 @@ impl Api<'_> {
     /// Without `lifetime_ms`, this client and its clones extend the run by the time that they wait for its leases.
     pub async fn create_run(&self, run: &CreateRun, key: Option<IdempotencyKey>) -> Result<Run> {
         let created: ApiResponse<Run> = self.0.ask(keyed(Call::post("/v1/runs", run), key)).await?;
-        self.0.created_runs.insert(self.0, &created.body, run.lifetime_ms.is_none());
+        let (token, poller) = (self.0.credential.token.clone(), Arc::clone(&self.0.poller));
+        self.0.created_runs.insert(token, poller, &created.body, run.lifetime_ms.is_none());
         Ok(created)
     }
 

@@ -8,22 +8,21 @@ mod count;
 use crate::{
     backoff::Backoff,
     call::Call,
-    client::Client,
     error::Error,
-    query::Query,
+    link::Link,
     response::{ParsedResponse, read_error_response},
+    token::Credential,
     transport::Chunks,
 };
 use connection::{Connection, Message};
 use count::StreamGauge;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringfence_protocol::{
-    ErrorCode, Problem, Scope,
-    api::{FenceEvent, TargetEvent, WatchEvent},
+    ErrorCode, Problem,
     sse::{EVENT_STREAM, HEARTBEATS_HEADER, LAST_EVENT_ID},
 };
 use serde::de::DeserializeOwned;
-use std::{marker::PhantomData, time::Duration};
+use std::{marker::PhantomData, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout_at},
@@ -62,7 +61,8 @@ pub struct FollowState {
 /// An event stream that reconnects automatically. See [`Client::fences`] and [`Client::watch`].
 #[derive(Debug)]
 pub struct Follow<T> {
-    client: Client,
+    pub(crate) link: Arc<Link>,
+    pub(crate) credential: Credential,
     path: String,
     /// Whether to restart from the current state if the revision was compacted.
     may_restart: bool,
@@ -82,41 +82,21 @@ pub struct Follow<T> {
     event_type: PhantomData<fn() -> T>,
 }
 
-impl Client {
-    /// Streams the tenant's fences after a revision. With `None`, starts with the currently held leases.
-    ///
-    /// If every node has compacted the revision, the stream restarts with the held leases and sets
-    /// [`EventBatch::began_anew`]. This is safe for high-water marks, which only increase.
-    #[must_use]
-    pub fn fences(&self, after: Option<String>) -> Follow<FenceEvent> {
-        Follow::new(self.clone(), "/v1/fences".to_owned(), after, true)
-    }
-
-    /// Follows fences, withdrawn approvals and changes of policy, as [`Self::fences`] does for fences.
-    #[must_use]
-    pub fn target_events(&self, after: Option<String>) -> Follow<TargetEvent> {
-        Follow::new(self.clone(), "/v1/fences?withdrawals=true&policy=true".to_owned(), after, true)
-    }
-
-    /// Streams events that overlap `scope`, after a revision. With `None`, starts with the next event.
-    ///
-    /// If every node has compacted the revision, the stream fails with `410 revision_compacted`. Read the
-    /// current state to recover.
-    #[must_use]
-    pub fn watch(&self, scope: Option<&Scope>, after: Option<String>) -> Follow<WatchEvent> {
-        let path = Query::new("/v1/watch").with("scope", scope.map(Scope::as_str)).build();
-        Follow::new(self.clone(), path, after, false)
-    }
-}
-
 impl<T: DeserializeOwned> Follow<T> {
-    pub(crate) fn new(client: Client, path: String, after: Option<String>, may_restart: bool) -> Self {
+    pub(crate) fn new(
+        link: Arc<Link>,
+        credential: Credential,
+        path: String,
+        after: Option<String>,
+        may_restart: bool,
+    ) -> Self {
         let now = Instant::now();
         StreamGauge::expect(&path);
         let state = FollowState { connected: false, since: now, revision: after.clone(), trouble: None };
-        let backoff = Backoff::new(client.link.ring.len());
+        let backoff = Backoff::new(link.ring.len());
         Self {
-            client,
+            link,
+            credential,
             path,
             may_restart,
             revision: after,
@@ -174,16 +154,16 @@ impl<T: DeserializeOwned> Follow<T> {
         if revision.is_some() {
             self.revision.clone_from(&revision);
             self.state.send_modify(|state| state.revision.clone_from(&revision));
-            self.backoff = Backoff::new(self.client.link.ring.len());
+            self.backoff = Backoff::new(self.link.ring.len());
         }
         Ok(EventBatch { events, revision, began_anew: std::mem::take(&mut self.restarted) })
     }
 
     /// Opens the stream on a node. The inner error is transient.
     async fn connect(&mut self) -> Result<Result<(), String>, Error> {
-        let node = self.client.link.ring.preferred();
+        let node = self.link.ring.preferred();
         self.asked = node;
-        let mut request = self.client.outgoing(Call::get(&self.path))?.at(self.client.link.ring.url(node));
+        let mut request = self.credential.prepare(Call::get(&self.path))?.at(self.link.ring.url(node));
         let headers = request.headers_mut();
         headers
             .insert(header::ACCEPT, HeaderValue::from_static("text/event-stream, application/problem+json"));
@@ -193,7 +173,7 @@ impl<T: DeserializeOwned> Follow<T> {
             headers.insert(LAST_EVENT_ID, value.map_err(|error| Error::Invalid(error.to_string()))?);
         }
         let until = *self.respond_by.get_or_insert_with(|| Instant::now() + OPEN_TIMEOUT);
-        let asked = timeout_at(until, self.client.link.transport.stream(request)).await;
+        let asked = timeout_at(until, self.link.transport.stream(request)).await;
         self.respond_by = None;
         let response = match asked {
             Ok(Ok(response)) => response,
@@ -208,7 +188,7 @@ impl<T: DeserializeOwned> Follow<T> {
     }
 
     fn connected(&mut self, response: Response<Chunks>) {
-        self.client.link.ring.prefer(self.asked);
+        self.link.ring.prefer(self.asked);
         self.forgotten_by = 0;
         self.connection = Some(Connection::new(response, &self.path));
         self.state.send_modify(|state| {
@@ -251,7 +231,7 @@ impl<T: DeserializeOwned> Follow<T> {
     /// Returns whether to retry after a compaction error. Other nodes may retain more history than one that
     /// restarted.
     fn recover_from_compaction(&mut self, compacted: &Problem) -> bool {
-        let ring = &self.client.link.ring;
+        let ring = &self.link.ring;
         self.forgotten_by += 1;
         if self.forgotten_by < ring.len() {
             ring.avoid(self.asked);
@@ -269,7 +249,7 @@ impl<T: DeserializeOwned> Follow<T> {
 
     fn on_disconnect(&mut self, trouble: &str) {
         self.connection = None;
-        self.client.link.ring.avoid(self.asked);
+        self.link.ring.avoid(self.asked);
         self.not_before = self.not_before.max(Instant::now() + self.backoff.after_failure(false));
         tracing::debug!(trouble, revision = self.revision, "stream disconnected");
         self.state.send_modify(|state| {

@@ -6,8 +6,8 @@
 use super::json_rpc;
 use crate::{
     Error, fresh_key,
-    job::route::{LOCATION_WORDS, TENANT_WORDS, is_named_after},
     reads::content_digest,
+    route::{LOCATION_WORDS, TENANT_WORDS, is_named_after},
     verdict::{Earlier, KeyState, Verdict},
 };
 use http::{HeaderValue, Method};

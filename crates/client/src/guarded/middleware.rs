@@ -3,11 +3,9 @@
 //! The outer one sees a request once, so it chooses the key and judges the outcome. The inner one sees each try, so it
 //! adds the grant, which changes with every renewal.
 use super::{
-    describe, is_unsent,
+    convert::{describe, is_unsent, response_of, whole},
+    invocation::{InvocationWrite, Tries},
     keys::{Identity, Sending, WriteKeys, digest_of},
-    response_of,
-    retry::InvocationWrite,
-    whole,
 };
 use crate::{
     Error, LeaseView,
@@ -42,15 +40,6 @@ pub(super) struct DeclaredRead;
 /// Marks a request to the gateway, which asks its upstream for a position itself, and rejects `Ringfence-Read`.
 #[derive(Clone, Copy)]
 pub(crate) struct ToGateway;
-
-/// The tries of a write so far.
-#[derive(Clone, Default)]
-pub(super) struct Tries {
-    /// The number of those that may have taken effect unseen.
-    pub(super) in_doubt: u32,
-    /// The reason that the last one was not sent.
-    pub(super) refusal: Option<Error>,
-}
 
 fn tries(extensions: &mut Extensions) -> &mut Tries {
     extensions.get_or_insert_default()

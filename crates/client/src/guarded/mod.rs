@@ -1,22 +1,23 @@
 //! The HTTP client for guarded services.
+pub(crate) mod convert;
+mod invocation;
 mod json_rpc;
 mod keys;
 mod middleware;
 mod retry;
 
 use crate::{
-    Error, ErrorKind, LeaseView, SendError,
+    Error, LeaseView,
     reads::{Drafts, Rejection, RunReads, TaskReads},
     retry::Invocation,
 };
-use bytes::Bytes;
-use http_body_util::BodyExt;
+use convert::describe;
 pub(crate) use keys::WriteKeys;
 use middleware::{Authorize, DeclareReads, DeclaredRead, Identify, WriteKey};
 pub(crate) use middleware::{ToGateway, is_read};
-use reqwest::{IntoUrl, Method, ResponseBuilderExt, StatusCode, Url, redirect};
+use reqwest::{IntoUrl, Method, redirect};
 use reqwest_middleware::{ClientWithMiddleware, Middleware, RequestBuilder};
-use std::{fmt, iter::successors, sync::Arc};
+use std::{fmt, sync::Arc};
 
 /// An HTTP client for guarded services, for one task. [`RunLease::http`](crate::RunLease::http) returns it.
 ///
@@ -228,60 +229,4 @@ impl fmt::Debug for Http {
 #[must_use]
 pub fn resources_to_read(response: &reqwest::Response) -> &[String] {
     response.extensions().get::<Rejection>().map(|it| it.resources.as_slice()).unwrap_or_default()
-}
-
-/// Returns the kind of an error of reqwest.
-pub(crate) fn kind_of(error: &(dyn std::error::Error + 'static)) -> Option<ErrorKind> {
-    // Both variants are transparent, so `source` would skip the error inside.
-    let error = match error.downcast_ref::<reqwest_middleware::Error>() {
-        Some(reqwest_middleware::Error::Middleware(inner)) => return Some(ErrorKind::of(&**inner)),
-        Some(reqwest_middleware::Error::Reqwest(inner)) => inner,
-        None => error.downcast_ref::<reqwest::Error>()?,
-    };
-    if error.status() == Some(StatusCode::PRECONDITION_FAILED) {
-        return Some(ErrorKind::Stale);
-    }
-    error.is_connect().then_some(ErrorKind::Unavailable)
-}
-
-/// Formats an error with its causes, which reqwest leaves out.
-fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    successors(Some(error), |&error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
-fn is_unsent(error: &reqwest::Error) -> bool {
-    error.is_connect() || error.is_builder()
-}
-
-/// Sends one request of a job.
-pub(crate) async fn exchange(
-    client: reqwest::Client,
-    request: http::Request<Bytes>,
-) -> Result<http::Response<Bytes>, SendError> {
-    let send = async { whole(client.execute(request.try_into()?).await?).await };
-    send.await.map_err(|error| {
-        if is_unsent(&error) {
-            SendError::NotSent(describe(&error))
-        } else {
-            SendError::NoAnswer(describe(&error))
-        }
-    })
-}
-
-pub(crate) async fn buffered(request: reqwest::Request) -> reqwest::Result<http::Request<Bytes>> {
-    let (head, body) = http::Request::<reqwest::Body>::try_from(request)?.into_parts();
-    Ok(http::Request::from_parts(head, body.collect().await?.to_bytes()))
-}
-
-async fn whole(response: reqwest::Response) -> reqwest::Result<http::Response<Bytes>> {
-    let (head, body) = http::Response::<reqwest::Body>::from(response).into_parts();
-    Ok(http::Response::from_parts(head, body.collect().await?.to_bytes()))
-}
-
-pub(crate) fn response_of(mut response: http::Response<Bytes>, url: Url) -> reqwest::Response {
-    // Only a builder can make the extension from which reqwest takes the URL.
-    if let Ok(with_url) = http::Response::builder().url(url).body(()) {
-        response.extensions_mut().extend(with_url.into_parts().0.extensions);
-    }
-    response.into()
 }

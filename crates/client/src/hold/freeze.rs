@@ -1,32 +1,11 @@
 //! Waiting for a grant that permits writes. During a freeze, renewals keep a lease, but bring no such grant.
-use super::{LeaseView, Lost, view::TICK};
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use serde::Deserialize;
+use super::view::{LeaseView, TICK};
+use crate::lost::Lost;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// With a long TTL, the next renewal can be minutes away, so a waiting write asks for one at this interval.
 pub(crate) const FREEZE_POLL: Duration = Duration::from_secs(1);
-
-#[derive(Deserialize)]
-struct FreezeClaims {
-    frozen: Option<String>,
-    last_freeze: Option<u64>,
-}
-
-fn claims_of(grant: &str) -> Option<FreezeClaims> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(grant.split('.').nth(1)?).ok()?).ok()
-}
-
-/// Returns the reason for the freeze during which a grant was signed.
-pub(super) fn freeze_of(grant: &str) -> Option<String> {
-    claims_of(grant)?.frozen
-}
-
-/// Returns the number of the tenant's latest freeze when a grant was signed.
-pub(super) fn last_freeze_of(grant: &str) -> Option<u64> {
-    claims_of(grant)?.last_freeze
-}
 
 impl LeaseView {
     /// Returns whether the lease is held, but a freeze keeps it from writing.

@@ -1,6 +1,6 @@
 //! The owning handle of a held lease.
-use super::view::{LeaseView, Lost};
-use crate::{error::Error, response::ApiResponse};
+use super::view::LeaseView;
+use crate::{error::Error, lost::Lost, response::ApiResponse};
 use ringfence_protocol::api::Lease;
 use std::ops::Deref;
 use tokio::task::JoinHandle;

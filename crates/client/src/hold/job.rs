@@ -1,6 +1,17 @@
 //! Jobs: an orchestrator reserves a job's write set, and a worker in another process takes it over.
-use super::{HeldLease, KeepAlive, Keeper, LeaseView, Lost, Timing, task};
-use crate::{ApiResponse, Call, Client, Error, clock::BootInstant, response::decode, wait::millis};
+use super::{
+    held::HeldLease,
+    keeper::Keeper,
+    task,
+    timing::{KeepAlive, Timing},
+    view::LeaseView,
+};
+use crate::{
+    ApiResponse, Call, Client, Error,
+    clock::{BootInstant, millis},
+    lost::Lost,
+    response::decode,
+};
 use ringfence_protocol::{
     ErrorCode, Problem, RunId,
     api::{AcquireLease, Assignment, CreateAssignment, Run, TakeAssignment},
@@ -38,11 +49,11 @@ pub(crate) enum JobSource {
 /// write set for the next one.
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct TakenJob {
-    id: RunId,
+    pub(crate) id: RunId,
     attempt: u64,
     run: Run,
     client: Client,
-    lease: HeldLease,
+    pub(crate) lease: HeldLease,
     outcome: Outcome,
 }
 
@@ -154,7 +165,12 @@ impl Client {
     }
 
     /// Takes over a job, and fences out any earlier worker. If the future is dropped, the job can be taken again at once.
-    async fn take(&self, id: RunId, terms: &TakeAssignment, keep: KeepAlive) -> Result<TakenJob, Error> {
+    pub(crate) async fn take(
+        &self,
+        id: RunId,
+        terms: &TakeAssignment,
+        keep: KeepAlive,
+    ) -> Result<TakenJob, Error> {
         let timing = timing_of(terms, keep)?;
         let take = self.failed_takes.begin(id);
         let reply = match self.exchange(Call::post(format!("/v1/assignments/{id}/take"), terms)).await {
@@ -256,7 +272,7 @@ async fn keep_run(
     timing: Timing,
     owner: CancellationToken,
     outcome: Outcome,
-) -> Option<Result<super::Ending, Error>> {
+) -> Option<Result<super::held::Ending, Error>> {
     task::renew_until_dropped(&client, &view, timing, &owner, &Keeper::new(&client).changes()).await;
     // The local deadline comes first, so the cluster would not see that a limit has ended the attempt.
     let failure = match view.lost() {

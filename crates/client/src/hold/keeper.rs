@@ -1,9 +1,9 @@
 //! Batched keep-alive: one request per renewal interval for many leases.
 use super::{
-    HeldLease, Hold,
-    held::task_is_gone,
+    held::{HeldLease, task_is_gone},
     renewer::{Change, Renewer},
     task::Task,
+    timing::Hold,
 };
 use crate::{client::Client, error::Error};
 use std::sync::{Arc, OnceLock};

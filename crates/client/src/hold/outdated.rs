@@ -3,7 +3,7 @@
 //! Nothing was written, and the lease's next renewal would bring a valid grant. But with a long TTL, that can be minutes
 //! away, so the write asks for that renewal and is resent. After a restart of its database, the guard accepts
 //! only a grant from some seconds later, and says how long to wait.
-use super::{LeaseView, freeze::last_freeze_of};
+use super::{claims::last_freeze_of, view::LeaseView};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use ringfence_protocol::ErrorCode;

@@ -2,13 +2,14 @@
 //!
 //! A lease missing from the response keeps its deadline, and its renewal counts as failed. An error ends the
 //! whole batch only if it concerns the credential or the run.
-use super::view::{LeaseExtension, LeaseView, Lost};
+use super::view::{LeaseExtension, LeaseView};
 use crate::{
     attempts::{Attempts, Step},
     call::Call,
     client::Client,
     clock::BootInstant,
     error::Error,
+    lost::Lost,
     response::{ApiResponse, Reply, decode},
 };
 use bytes::Bytes;
@@ -57,7 +58,7 @@ impl Batch {
 
     /// Retries until a response arrives, all leases are lost or `stop` fires, then updates each lease. No
     /// attempt is in flight on return.
-    pub(super) async fn send(self, client: Client, stop: CancellationToken) -> Acknowledgements {
+    pub(crate) async fn send(self, client: Client, stop: CancellationToken) -> Acknowledgements {
         let mut attempts = match client.attempts(self.call()) {
             Ok(attempts) => attempts,
             Err(error) => {

@@ -4,8 +4,8 @@
 //! acquired at different times converge into one batch. Requests run concurrently, so a stalled request does
 //! not delay other leases. [`LeaseView`] alone determines how long a lease is valid.
 use super::{
-    Timing,
     renewal::{Batch, RenewalAck},
+    timing::Timing,
     view::{LeaseView, TICK},
 };
 use crate::{backoff::jittered, client::Client, clock::BootInstant};

@@ -1,14 +1,17 @@
 //! Prompt notice of revoked leases, through one `/v1/revocations` stream per credential.
-use super::{
-    renewal::lost_by,
-    view::{LeaseView, Lost},
+use super::{renewal::lost_by, view::LeaseView};
+use crate::{
+    client::{
+        Client,
+        revocations::{Revocations, Subscription},
+    },
+    follow::Follow,
+    link::Link,
 };
-use crate::{attempts::Link, client::Client, follow::Follow};
-use ringfence_protocol::{ErrorCode, LeaseId, api::Revocation};
+use ringfence_protocol::ErrorCode;
 use std::{
-    collections::VecDeque,
     future::pending,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, PoisonError},
     time::Duration,
 };
 use tokio::sync::watch;
@@ -17,30 +20,6 @@ use tokio::sync::watch;
 const CONNECT_AFTER: Duration = Duration::from_millis(250);
 /// Revocations retained for leases whose acquire response is still in flight.
 const MAX_RECENT: usize = 1024;
-
-/// The subscription of a client. It exists only while a lease is held.
-#[derive(Debug, Default)]
-pub(crate) struct Revocations(Mutex<Weak<Subscription>>);
-
-#[derive(Debug)]
-struct Subscription {
-    /// Polled by whichever holder has the lock. `None` once the cluster has rejected the stream.
-    stream: tokio::sync::Mutex<Option<Follow<Revocation>>>,
-    ended: watch::Sender<Ended>,
-}
-
-#[derive(Debug, Default)]
-struct Ended {
-    recent: VecDeque<Revocation>,
-    credential: Option<Lost>,
-}
-
-impl Ended {
-    fn reason(&self, lease: LeaseId) -> Option<Lost> {
-        let revocation = self.recent.iter().find(|revocation| revocation.lease == lease);
-        revocation.map(|revocation| Lost::Ended(Some(revocation.reason))).or_else(|| self.credential.clone())
-    }
-}
 
 impl Revocations {
     /// Ends `view` when its lease is revoked. Runs until dropped.
@@ -65,10 +44,11 @@ impl Revocations {
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         current.upgrade().unwrap_or_else(|| {
             let Link { ring, transport, clock } = &*client.link;
-            let mut client = client.clone();
-            client.link =
+            let link =
                 Arc::new(Link { ring: ring.detached(), transport: transport.clone(), clock: clock.clone() });
-            let stream = Some(Follow::new(client, "/v1/revocations".to_owned(), None, false)).into();
+            let stream =
+                Some(Follow::new(link, client.credential.clone(), "/v1/revocations".to_owned(), None, false))
+                    .into();
             let subscription = Arc::new(Subscription { stream, ended: watch::Sender::default() });
             *current = Arc::downgrade(&subscription);
             subscription

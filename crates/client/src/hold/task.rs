@@ -3,13 +3,19 @@
 //! The task owns the lease from before the first request, so it can clean up even if the caller is dropped.
 //! [`LeaseView`] determines validity, and the [renewer](super::renewer) sends renewals.
 use super::{
-    Hold, Timing,
-    cancel::{cancel_by_key, retry_rate_limited},
     held::Ending,
     renewer::Change,
-    view::{LeaseView, Lost},
+    timing::{Hold, Timing},
+    view::LeaseView,
 };
-use crate::{call::fresh_key, client::Client, error::Error, wait::Acquired};
+use crate::{
+    call::fresh_key,
+    cancel::{cancel_by_key, retry_rate_limited},
+    client::Client,
+    error::Error,
+    lost::Lost,
+    wait::Acquired,
+};
 use ringfence_protocol::{LeaseId, api::AcquireLease, idempotency::IdempotencyKey};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

@@ -2,9 +2,12 @@
 //!
 //! [`Shared`] guarantees that a lease is lost at its deadline regardless of the network, and that the loss
 //! happens once and is final. This module sends no requests.
-use super::{deadline::local_deadline, freeze::freeze_of};
-use crate::clock::{BootInstant, Clock};
-use ringfence_protocol::{Fence, LeaseId, Problem, RunId, Scope, api::Lease, problem::EndReason};
+use super::{claims::freeze_of, deadline::local_deadline};
+use crate::{
+    clock::{BootInstant, Clock},
+    lost::Lost,
+};
+use ringfence_protocol::{Fence, LeaseId, RunId, Scope, api::Lease};
 use std::{
     fmt,
     sync::{
@@ -19,42 +22,6 @@ use tokio_util::sync::CancellationToken;
 /// Clock polling interval. Timers stop during suspend, but the clock does not.
 pub(super) const TICK: Duration = Duration::from_millis(200);
 const MAX_GRANT_WAIT: Duration = Duration::from_secs(5);
-
-/// Reason a lease is not usable, so that work under it must stop. Every reason is final, except for [`Self::Frozen`].
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Lost {
-    /// The cluster reported that the lease ended. `None` if the reason is unknown to this client.
-    #[error("the lease has ended: {}", .0.map_or("unknown reason", EndReason::as_str))]
-    Ended(Option<EndReason>),
-    /// The cluster has no record of the lease.
-    #[error("the lease was not found on the cluster")]
-    NotFound,
-    /// The credential is not permitted to renew the lease.
-    #[error("the credential was rejected: {0}")]
-    Denied(Arc<Problem>),
-    /// No renewal was acknowledged in time.
-    #[error("no renewal was acknowledged before the deadline")]
-    DeadlinePassed,
-    /// Renewals were acknowledged, but no progress was reported within the stall timeout.
-    #[error("no progress was reported within the lease's stall_ms")]
-    NoProgress,
-    /// Renewals were acknowledged, but could not extend the lease further.
-    #[error(
-        "the lease reached its max_hold_ms or the end of its run's lifetime; set a longer limit, or extend the \
-         run before it ends"
-    )]
-    LimitReached,
-    /// The keep-alive task stopped, for example at runtime shutdown.
-    #[error("the lease's keep-alive task stopped")]
-    Unkept,
-    /// The local owner released the lease.
-    #[error("the lease was released")]
-    Released,
-    /// A freeze with this reason stops the lease, which is still held. Only [`LeaseView::check`] returns this.
-    #[error("agents are frozen ({0}); wait until an admin or approver has run `ringfence unfreeze`")]
-    Frozen(String),
-}
 
 /// Local status of a lease.
 #[derive(Debug, Clone, PartialEq)]
@@ -154,7 +121,7 @@ pub(crate) struct LeaseExtension {
 
 #[derive(Debug)]
 struct Shared {
-    id: LeaseId,
+    pub(crate) id: LeaseId,
     run: RunId,
     fence: Fence,
     members: Vec<Scope>,
@@ -475,7 +442,7 @@ impl LeaseView {
         self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock(&self) -> MutexGuard<'_, LocalState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LocalState> {
         // Every update is a single assignment, so the state is consistent after a panic.
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,5 +1,6 @@
 //! Lets another client make the write of a step.
-use super::{JobError, StrictJob};
+use super::held::StrictJob;
+use crate::job_error::JobError;
 use ringfence_protocol::api::{HistoryEvent, Nothing};
 use std::sync::atomic::Ordering;
 

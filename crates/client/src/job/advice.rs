@@ -1,5 +1,5 @@
 //! The warnings of a worker, and the next steps that they name.
-use super::StrictJob;
+use super::held::StrictJob;
 use ringfence_protocol::{
     Reason,
     api::{AssignedJob, HistoryEntry, HistoryOutcome, HistoryUpdate},

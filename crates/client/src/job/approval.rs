@@ -2,8 +2,12 @@
 //!
 //! The worker only claims an operation under the step's key. The cluster starts that operation once it is approved, and
 //! ends it according to the step's events.
-use super::{JobError, StrictJob, freeze::is_freeze, invalid};
-use crate::{Error, OperationFilter, reads::for_approval};
+use super::{freeze::is_freeze, held::StrictJob};
+use crate::{
+    Error, OperationFilter,
+    job_error::{JobError, invalid},
+    reads::for_approval,
+};
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
@@ -161,6 +165,24 @@ impl StrictJob {
             }
         }
         Err(JobError::ApprovalPending(self.pending.issue(approval)))
+    }
+}
+
+impl StrictJob {
+    /// Gives the gateway's `approval_pending` a token too. A preset's error format names no approval, so this asks the
+    /// cluster.
+    pub(super) async fn attach_pending_approval(&self, key: &str, error: &mut JobError) {
+        let JobError::Status(response) = error else { return };
+        if let Some(id) = self.request_of(key).await.and_then(|operation| operation.approval) {
+            response.extensions_mut().insert(self.pending.issue(id));
+            return;
+        }
+
+        // The job cannot pause without the ID, and a worker that took it for paused would drop its message.
+        let detail =
+            "the write awaits an approval, whose ID could not be read from the cluster; retry the job";
+        let problem = Box::new(Problem::new(ErrorCode::Busy, detail));
+        *error = Error::Refused { problem, unanswered: None }.into();
     }
 }
 

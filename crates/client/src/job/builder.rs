@@ -1,7 +1,7 @@
 //! A builder for a job whose scopes are given as text.
 use crate::{
     Client, Error, WriteSet,
-    wait::millis,
+    clock::millis,
     write_set::{parse, parse_scope},
 };
 use futures_util::future::BoxFuture;
@@ -42,7 +42,7 @@ impl Client {
 #[must_use = "the job is not assigned until it is awaited"]
 pub struct JobBuilder {
     client: Client,
-    name: String,
+    pub(crate) name: String,
     write_set: WriteSet,
     workers: Vec<String>,
     allow: Option<Vec<String>>,
@@ -104,10 +104,10 @@ impl JobBuilder {
     /// # }
     /// ```
     #[cfg(feature = "reqwest")]
-    pub fn work(self, http: reqwest::ClientBuilder) -> super::WorkerBuilder {
+    pub fn work(self, http: reqwest::ClientBuilder) -> super::worker::WorkerBuilder {
         let client = self.client.clone();
         let source = self.into_request().map(|request| crate::hold::JobSource::New(Box::new(request)));
-        super::WorkerBuilder::new(client, source, http)
+        super::worker::WorkerBuilder::new(client, source, http)
     }
 
     async fn assign(self) -> Result<RunId, Error> {

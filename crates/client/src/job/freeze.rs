@@ -1,7 +1,7 @@
 //! The rejections that a freeze causes at a gateway, at the cluster and at a guard that ignores `frozen`. They only
 //! delay a write.
-use super::{JobError, StrictJob, write::header};
-use crate::{Call, hold::FREEZE_POLL};
+use super::held::StrictJob;
+use crate::{Call, hold::FREEZE_POLL, job_error::JobError, verdict::header};
 use bytes::Bytes;
 use http::Response;
 use ringfence_protocol::{ErrorCode, Problem};

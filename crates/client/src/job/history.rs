@@ -1,6 +1,9 @@
 //! Resuming: the history as data and as text, for an agent that plans afresh.
-use super::{JobError, JobWrite, StrictJob, invalid};
-use crate::{Client, Error};
+use super::{held::StrictJob, write::JobWrite};
+use crate::{
+    Client, Error,
+    job_error::{JobError, invalid},
+};
 use bytes::Bytes;
 use http::Response;
 use ringfence_protocol::{

@@ -1,7 +1,8 @@
 //! The write of a step while an invocation of `retry_on_conflict` has it.
-use super::{JobError, JobWrite, invalid};
+use super::write::JobWrite;
 use crate::{
     SendError,
+    job_error::{JobError, invalid},
     reads::{TaskReads, WriteReads},
     retry::{CALL_HEADER, Conflict, Invocation, MAX_RESENDS, wait_to_resend},
     verdict::{Earlier, Verdict},

@@ -1,14 +1,16 @@
 //! Asks guarded services which of a job's writes they have.
 use super::{
-    FirstWrite, JobError, StrictJob,
+    addresses::{declaration_for, origin_of},
     advice::{label_of, warn_of_origin},
-    invalid,
-    moves::{declaration_for, origin_of},
-    route::Part,
-    routing::is_unguarded,
-    write::header,
+    held::StrictJob,
 };
-use crate::SendError;
+use crate::{
+    SendError,
+    first_write::FirstWrite,
+    job_error::{JobError, invalid},
+    route::{Part, is_unguarded},
+    verdict::header,
+};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::{Request, Response};

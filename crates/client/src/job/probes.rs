@@ -3,17 +3,18 @@
 //! A probe must not spend a single-use token. The caller's `http` may pass a login by itself, so nothing shows that
 //! there is none. The worker therefore probes with a credential only after the write, which has used it.
 use super::{
-    JobError, StrictJob,
+    held::StrictJob,
+    probe_results::{Probes, Subject, database_of},
+};
+use crate::{
+    job_error::JobError,
     route::{DATABASE, Part, SELECTS},
 };
 use ringfence_protocol::{
     Name,
     api::{Lookup, WriteRoute},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::PoisonError,
-};
+use std::{collections::BTreeSet, sync::PoisonError};
 
 /// After this many probes have found nothing at an origin, the IDs in its responses show when to probe again.
 const MAX_IDLE_PROBES: usize = 3;
@@ -30,67 +31,6 @@ pub(super) enum Verdict {
     Refused,
     /// A route leads to replicas whose IDs differ.
     Unclear,
-}
-
-/// An origin or a target, and parts of a request to it.
-type Key = (String, Vec<Part>);
-
-/// The probes of one origin, with the same values for the usual routing names.
-#[derive(Default)]
-struct Service {
-    idle_probes: usize,
-    /// The IDs that writes have reached although no other part selected their database.
-    plain_guards: BTreeSet<Name>,
-}
-
-/// The results of one attempt's probes.
-#[derive(Default)]
-pub(super) struct Probes {
-    services: BTreeMap<Key, Service>,
-    selecting: BTreeMap<Key, WriteRoute>,
-    plain: BTreeSet<Key>,
-}
-
-/// The write that a probe is about.
-struct Subject<'a> {
-    target: &'a str,
-    parts: &'a [Part],
-    /// The parts with a usual routing name.
-    named: Vec<Part>,
-}
-
-impl Subject<'_> {
-    fn at_origin(&self, parts: &[Part]) -> Key {
-        let url = self.target.split_once(' ').map_or(self.target, |(_, url)| url);
-        (url.split('/').take(3).collect::<Vec<_>>().join("/"), parts.to_vec())
-    }
-
-    fn at_target(&self) -> Key {
-        (self.target.to_owned(), self.parts.to_vec())
-    }
-
-    fn may_spend_token(&self) -> bool {
-        !self.parts.iter().all(Part::may_be_stored)
-    }
-}
-
-impl Probes {
-    fn service(&mut self, write: &Subject<'_>) -> &mut Service {
-        self.services.entry(write.at_origin(&write.named)).or_default()
-    }
-
-    fn route(&self, write: &Subject<'_>) -> Option<WriteRoute> {
-        self.selecting.get(&write.at_origin(write.parts)).cloned()
-    }
-
-    fn is_known(&self, write: &Subject<'_>) -> bool {
-        write.parts == write.named || self.plain.contains(&write.at_target()) || self.route(write).is_some()
-    }
-}
-
-/// Returns the part of an ID that outlasts a restart or a failover. Physical copies share it.
-pub(super) fn database_of(guard: &Name) -> Option<&str> {
-    guard.as_str().strip_prefix("db.")?.split_once('.').map(|(database, _)| database)
 }
 
 /// Whether all IDs name their databases, and the two sets have none in common.

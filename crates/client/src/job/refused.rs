@@ -2,9 +2,6 @@
 //!
 //! A card is declined, the job pays by wallet, and its worker dies. If the retry sent the charge again and the card
 //! accepted it, the order would be paid twice.
-use super::{JobError, StrictJob, invalid};
-use bytes::Bytes;
-use http::Response;
 use ringfence_protocol::{
     Reason,
     api::{HistoryEntry, HistoryOutcome},
@@ -80,26 +77,8 @@ impl Refusals {
 
     /// Returns a step's refusal and a later step that may be its fallback. One that this attempt has already called does
     /// not depend on this call's outcome.
-    fn find(&self, step: &Reason) -> Option<(&HistoryEntry, &Reason)> {
+    pub(super) fn find(&self, step: &Reason) -> Option<(&HistoryEntry, &Reason)> {
         let ((entry, writers), called) = (self.passed.get(step)?, self.called());
         Some((entry, writers.iter().find(|name| !called.contains(name))?))
-    }
-}
-
-impl StrictJob {
-    /// Fails with the recorded refusal of a step, if it has one.
-    pub(super) async fn replay_refusal(&self, step: &Reason) -> Result<(), JobError> {
-        let Some((entry, fallback)) = self.refusals.find(step) else { return Ok(()) };
-        let advice = format!(
-            "the step `{step}` was rejected in attempt {}, and the step `{fallback}` has written since, so it does not \
-             run again; handle its error, or run {}",
-            entry.attempt,
-            self.resolve_command(step.as_str(), "--again")
-        );
-        tracing::warn!("{advice}");
-
-        let stored = if entry.operation.is_some() { self.first_write(entry).await?.response } else { None };
-        let bare = || Response::builder().status(entry.status.unwrap_or_default()).body(Bytes::new());
-        Err(JobError::with_advice(Box::new(stored.map_or_else(bare, Ok).map_err(invalid)?), Some(advice)))
     }
 }

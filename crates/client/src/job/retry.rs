@@ -1,7 +1,8 @@
 //! `retry_on_conflict` inside a step.
-use super::{JobError, JobWrite, invalid};
+use super::write::JobWrite;
 use crate::{
     Http,
+    job_error::{JobError, invalid},
     reads::TaskReads,
     retry::{Invocation, Retries},
 };

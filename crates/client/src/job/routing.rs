@@ -1,9 +1,8 @@
 //! Sends each lookup to the database of its write, and knows when it cannot show that it has.
-use super::{
-    JobError, StrictJob,
-    lookup::Found,
-    probes::{Verdict, database_of},
-    route::{DATABASE, Part, SELECTS, UNGUARDED, digests_of, has_mark, stored_parts},
+use super::{held::StrictJob, lookup::Found, probe_results::database_of, probes::Verdict};
+use crate::{
+    job_error::JobError,
+    route::{DATABASE, Part, SELECTS, digests_of, has_mark, is_unwritten, stored_parts},
 };
 use ringfence_protocol::{
     Name,
@@ -21,15 +20,6 @@ pub(super) enum ResendCheck {
     /// It reaches the same database, and is to be recorded with this route.
     Allowed(Option<Box<WriteRoute>>),
     Refused,
-}
-
-pub(super) const fn is_unwritten(entry: &HistoryEntry) -> bool {
-    matches!(entry.outcome, HistoryOutcome::NotDone | HistoryOutcome::Lost)
-}
-
-/// Whether the write has succeeded at a route without a guard.
-pub(super) fn is_unguarded(entry: &HistoryEntry) -> bool {
-    !is_unwritten(entry) && entry.route.as_deref().is_some_and(|route| has_mark(route, UNGUARDED))
 }
 
 /// Whether an entry is a resumed write that no lookup has found. A status can mean a spent key.

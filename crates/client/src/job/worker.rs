@@ -1,9 +1,18 @@
 //! A worker whose requests go through reqwest.
 use super::{
-    JobError, JobWrite, StepCall, StrictJob, call_of, invalid, moves::Moves, require_entry, rerunnable_call,
+    addresses::Moves,
+    held::StrictJob,
+    step::require_entry,
+    step_call::{StepCall, call_of, rerunnable_call},
+    write::JobWrite,
 };
 use crate::{
-    Client, Error, Http, LeaseView, Lost, TakenJob, guarded, hold::JobSource, reads::RunReads, wait::millis,
+    Client, Error, Http, LeaseView, Lost, TakenJob,
+    clock::millis,
+    guarded,
+    hold::JobSource,
+    job_error::{JobError, invalid},
+    reads::RunReads,
     write_set::parse,
 };
 use futures_util::future::BoxFuture;
@@ -70,7 +79,7 @@ pub struct WorkerBuilder {
     source: Result<JobSource, Error>,
     http: reqwest::ClientBuilder,
     terms: TakeAssignment,
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     wait: Duration,
     routing: Option<Vec<String>>,
     moved: Vec<(String, String)>,
@@ -198,7 +207,7 @@ impl WorkerBuilder {
         Err(error)
     }
 
-    async fn take(mut self) -> Result<Job, JobError> {
+    pub(crate) async fn take(mut self) -> Result<Job, JobError> {
         self.terms.worker_name = self.name.map(|name| parse("worker name", &name)).transpose()?;
         let http = Http::new(
             self.http.retry(reqwest::retry::never()),
@@ -207,7 +216,7 @@ impl WorkerBuilder {
             guarded::WriteKeys::default(),
         )?;
         let sender = http.inner().clone();
-        let send = move |request| guarded::exchange(sender.clone(), request);
+        let send = move |request| crate::guarded::convert::exchange(sender.clone(), request);
 
         let routing: Option<Vec<&str>> =
             self.routing.as_ref().map(|it| it.iter().map(String::as_str).collect());
@@ -471,7 +480,7 @@ impl JobWrite<'_> {
     pub async fn send(&mut self, request: RequestBuilder) -> Result<reqwest::Response, JobError> {
         let request = request.build().map_err(invalid)?;
         let url = request.url().clone();
-        let request = guarded::buffered(request).await.map_err(invalid)?;
-        Ok(guarded::response_of(self.to_guard(request).await?, url))
+        let request = crate::guarded::convert::buffered(request).await.map_err(invalid)?;
+        Ok(crate::guarded::convert::response_of(self.to_guard(request).await?, url))
     }
 }

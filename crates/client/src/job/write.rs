@@ -1,20 +1,22 @@
 //! The one write of a step, or a write of a resumed attempt.
 use super::{
-    Diagnosis, FirstWrite, JobError, StrictJob,
     advice::warn_of_origin,
     approval::{self, DENIED_HEADER, Decision},
-    invalid,
-    route::{Part, UNGUARDED},
-    routing::{ResendCheck, is_missing, is_unguarded},
-    sha256_hex,
+    held::StrictJob,
+    routing::{ResendCheck, is_missing},
+    step_call::sha256_hex,
 };
 use crate::{
-    Error, ErrorKind, OperationFilter, SendError, fresh_key,
-    header_budget::try_fit_headers,
+    Error, ErrorKind, OperationFilter, SendError,
+    first_write::FirstWrite,
+    fresh_key,
     hold::GrantRenewals,
-    reads::{Location, TaskReads, WriteReads, content_digest},
+    job_error::{JobError, invalid},
+    kind::Diagnosis,
+    reads::{Location, TaskReads, WriteReads, budget::try_fit_headers, content_digest},
     retry::Invocation,
-    verdict::{self, Earlier, Verdict},
+    route::{Part, UNGUARDED, is_unguarded},
+    verdict::{self, Earlier, Verdict, evidence, header},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
@@ -73,15 +75,6 @@ pub struct JobWrite<'a> {
     pub(super) invocation: Option<Invocation>,
     #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "only `retry_on_conflict` reads it"))]
     pub(super) uses_drafts: bool,
-}
-
-pub(super) fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> {
-    response.headers().get(name)?.to_str().ok()
-}
-
-/// Returns what a response proves about its key, or `None` if the outcome is unknown.
-pub(super) fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
-    Verdict::of(response, Earlier::Unseen).evidence
 }
 
 fn is_success(response: &Response<Bytes>) -> bool {

@@ -210,3 +210,6 @@ pub(super) fn shorten_joined(text: &str) -> String {
 fn versioned_resource(item: &str) -> Option<&str> {
     item.split_once(';').filter(|(_, rest)| !rest.starts_with("body=")).map(|(name, _)| name)
 }
+
+/// The headers on which a step's result is based, by origin.
+pub(crate) type Saved = BTreeMap<String, String>;

@@ -3,8 +3,7 @@
 //! The caller has promised that its function decides from its own reads. So the write is checked against the first read
 //! of this invocation, whatever the run has read before.
 use super::{
-    Saved,
-    header::{DirectRead, FOREIGN, PositionHeader, epoch_of, may_be_of_one_database},
+    header::{DirectRead, FOREIGN, PositionHeader, Saved, epoch_of, may_be_of_one_database},
     ordered::Ordered,
 };
 use ringfence_protocol::ReadPositions;

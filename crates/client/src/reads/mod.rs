@@ -3,71 +3,43 @@
 //! `sdk/vectors/remembered-reads.json` has the rule's cases, which all SDKs share.
 #![cfg_attr(not(feature = "reqwest"), allow(dead_code, reason = "only the HTTP client makes reads"))]
 mod actions;
+pub(crate) mod budget;
 mod header;
 mod invocation;
+mod location;
 mod ordered;
+mod rejection;
 mod remembered;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::{Error, ErrorKind, header_budget::try_fit_headers, job::Diagnosis};
+use crate::{Error, ErrorKind, kind::Diagnosis};
 pub(crate) use actions::{ChangeEvent, is_write_event};
+use budget::{too_many_reads, try_fit_headers};
 use bytes::Bytes;
-pub(crate) use header::CHECKED;
+pub(crate) use header::{CHECKED, Saved};
 use header::{DirectRead, PositionHeader, shorten_joined};
 use http::{
-    HeaderMap, HeaderValue, Method, Response, StatusCode, Uri,
+    HeaderMap, HeaderValue, Method, Response, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
 use invocation::InvocationReads;
 pub(crate) use invocation::{Drafts, Final};
+pub(crate) use location::Location;
 use ordered::Ordered;
+pub(crate) use rejection::Rejection;
 use remembered::{CURRENT_STEP, PendingWrite, Reader, Recurrence, RememberedReads};
 use ringfence_protocol::{
-    CHANGED_HEADER, ErrorCode, IF_VERSION_HEADER, READ_POSITION_HEADER, REPLAYED_HEADER, RESOURCE_HEADER,
+    CHANGED_HEADER, IF_VERSION_HEADER, READ_POSITION_HEADER, REPLAYED_HEADER, RESOURCE_HEADER,
 };
-use serde::Deserialize;
 use sha2::{Digest, Sha256};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const OWN_CONDITIONS: [&str; 4] = [READ_POSITION_HEADER, "if-match", "if-none-match", IF_VERSION_HEADER];
 const NO_DIRECT_READ: &str = "no direct read of this resource has followed the previous 412, and a list, a query or a \
     search does not resolve a conflict here; read and write inside `retry_on_conflict`, in which every read does";
 const UNCOUNTED_READ: &str = "the run has read this resource again, but that counts only for the method, URL and `Http` \
     handle of the previous 412; read and write inside `retry_on_conflict`, in which every read counts";
-
-/// The headers on which a step's result is based, by origin.
-pub(crate) type Saved = BTreeMap<String, String>;
-
-/// The target of a request. Workers of all SDKs store its origin, so they must spell it alike.
-#[derive(Debug, Clone)]
-pub(crate) struct Location {
-    origin: String,
-    path: String,
-}
-
-impl Location {
-    pub(crate) fn new(scheme: &str, host: &str, port: Option<u16>, path: &str) -> Self {
-        let port = port.filter(|port| !matches!((scheme, *port), ("http", 80) | ("https", 443)));
-        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-        Self { origin: format!("{scheme}://{}{port}", host.to_ascii_lowercase()), path: path.to_owned() }
-    }
-
-    pub(crate) fn of_uri(uri: &Uri) -> Option<Self> {
-        Some(Self::new(uri.scheme_str()?, uri.host()?, uri.port_u16(), uri.path()))
-    }
-
-    pub(crate) fn origin(&self) -> &str {
-        &self.origin
-    }
-
-    fn url(&self) -> String {
-        format!("{}{}", self.origin, self.path.trim_end_matches('/'))
-    }
-}
 
 /// Returns the digest of a write's query and body, without the random boundary of a form.
 pub(crate) fn content_digest(query: Option<&str>, headers: &HeaderMap, mut body: &[u8]) -> String {
@@ -82,27 +54,6 @@ pub(crate) fn content_digest(query: Option<&str>, headers: &HeaderMap, mut body:
         }
     }
     hex::encode(hash.chain_update(body).finalize())
-}
-
-/// The members of a guard's error that concern reads.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Rejection {
-    pub(crate) error: String,
-    pub(crate) resources: Vec<String>,
-    /// Whether the body is older than the reads, so that no further read helps.
-    pub(crate) same_body: bool,
-}
-
-impl Rejection {
-    pub(crate) fn parse(body: &[u8]) -> Self {
-        let mut rejection: Self = serde_json::from_slice(body).unwrap_or_default();
-        let conflicts = [ErrorCode::StaleVersion.as_str(), ErrorCode::PreconditionRequired.as_str()];
-        if !conflicts.contains(&rejection.error.as_str()) {
-            rejection.resources.clear();
-        }
-        rejection
-    }
 }
 
 fn positions_in(headers: &HeaderMap) -> String {
@@ -120,12 +71,6 @@ pub(crate) fn is_read_response(headers: &HeaderMap) -> bool {
 pub(crate) fn for_approval(positions: &str) -> String {
     let items = positions.split(',').map(str::trim);
     items.filter(|item| *item != CHECKED && !item.contains(";body=")).collect::<Vec<_>>().join(",")
-}
-
-pub(crate) fn too_many_reads() -> Error {
-    let detail = "the function of `retry_on_conflict` has made more direct reads than its write can have checked, which is \
-                  64 or as many as fit in its headers; read those resources with a list";
-    Error::Invalid(detail.to_owned())
 }
 
 fn has_own_condition(headers: &HeaderMap) -> bool {

@@ -5,13 +5,15 @@
 //! the retry of the rejected write. A PUT or PATCH with the rejected body may not be built on that read at all, so the
 //! guard also gets the position behind that body, and compares the columns.
 use super::{
-    Location, Rejection, Saved,
     actions::{Actions, at_and_above},
     header::{
-        DirectRead, FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, keep_oldest, may_be_of_one_database,
+        DirectRead, FOREIGN, MAX_DIRECT_READS, PositionHeader, Saved, epoch_of, keep_oldest,
+        may_be_of_one_database,
     },
     invocation::{Final, InvocationReads},
+    location::Location,
     ordered::Ordered,
+    rejection::Rejection,
 };
 use ringfence_protocol::{ErrorCode, ReadPositions};
 use std::collections::{BTreeMap, BTreeSet};

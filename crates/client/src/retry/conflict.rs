@@ -1,7 +1,8 @@
 //! The conflicts after which `retry_on_conflict` calls its function again, or gives up.
 use crate::{
     ErrorKind,
-    job::{Diagnosis, JobError},
+    job_error::JobError,
+    kind::Diagnosis,
     reads::Final,
     verdict::{Earlier, Verdict},
 };

@@ -6,10 +6,7 @@ mod conflict;
 
 pub(crate) use conflict::Conflict;
 
-use crate::{
-    Error, LeaseView, Lost,
-    job::{FirstWrite, JobError},
-};
+use crate::{Error, LeaseView, Lost, first_write::FirstWrite, job_error::JobError};
 use ringfence_protocol::{ErrorCode, Problem, RunId, idempotency::IdempotencyKey};
 use std::{
     mem,

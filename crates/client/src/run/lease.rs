@@ -1,9 +1,9 @@
 //! The leases of a [`RunHandle`].
-use super::RunHandle;
+use super::handle::RunHandle;
 use crate::{
+    clock::millis,
     error::Error,
     hold::{Ending, HeldLease, Hold, KeepAlive, LeaseView},
-    wait::millis,
     write_set::{WriteSet, parse},
 };
 use futures_util::future::BoxFuture;
@@ -147,5 +147,25 @@ impl Deref for RunLease {
 
     fn deref(&self) -> &LeaseView {
         &self.held
+    }
+}
+
+impl RunHandle {
+    /// Prepares a lease on one scope, an array of them or a [`WriteSet`]. Await the builder to acquire it.
+    ///
+    /// Put all scopes in one lease, because acquiring them one by one can deadlock.
+    ///
+    /// ```no_run
+    /// # use ringfence_client::{Mode, RunHandle, WriteSet};
+    /// # use std::time::Duration;
+    /// # async fn example(run: RunHandle) -> Result<(), ringfence_client::Error> {
+    /// let write_set = WriteSet::from("models/search").one_of(Mode::Exclusive, ["gpu/0", "gpu/1"]);
+    /// let lease = run.lease(write_set).wait(Duration::from_hours(4)).await?;
+    /// println!("training on {:?}", lease.chosen());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn lease(&self, write_set: impl Into<WriteSet>) -> LeaseBuilder {
+        LeaseBuilder::new(self.clone(), write_set.into())
     }
 }

@@ -1,7 +1,7 @@
 //! The directory that `RINGFENCE_DIR` names: a local cluster of `ringfence up`, or a client profile.
 //!
 //! A profile has a cluster's addresses, its CA certificate and a token file for each role.
-use super::SettingsError;
+use crate::build_error::SettingsError;
 use ringfence_input::file::read_config;
 use ringfence_protocol::{Role, Tenant, format::V1, id::ClusterId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

@@ -1,91 +1,20 @@
 //! The settings with which a program finds its cluster. The CLI shares this code with [`Client::from_env`].
-mod directory;
+pub(crate) mod directory;
 
+pub use crate::build_error::SettingsError;
 pub use directory::{
     CA_FILE, CLUSTER_FILE, ClusterFile, LocalNode, PROFILE_FILE, Profile, read_token, token_file_name,
 };
 
-use crate::client::{BuildError, Client, ClientBuilder};
+use crate::{
+    build_error::BuildError,
+    client::{Client, ClientBuilder},
+};
 use ringfence_protocol::Role;
 use std::{
     env,
     path::{Path, PathBuf},
 };
-
-/// Error for settings that do not lead to a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SettingsError {
-    /// Neither URLs nor a directory are set.
-    #[error("no cluster specified; set RINGFENCE_URL, or RINGFENCE_DIR for a profile or a local cluster")]
-    NoCluster,
-    /// There is no token for the role.
-    #[error("no {0} token specified; set RINGFENCE_TOKEN, or RINGFENCE_DIR for a profile or a local cluster")]
-    NoToken(Role),
-    /// A local cluster's `cluster.json` is unusable.
-    #[error(
-        "failed to read {} (expected a directory created by `ringfence up`, or a client profile such as DIR/client of `ringfence cluster init`): {reason}",
-        .file.display()
-    )]
-    ClusterFile {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        reason: String,
-    },
-    /// A profile's `profile.json` is unusable.
-    #[error("failed to read the profile {}: {reason}", .file.display())]
-    Profile {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        reason: String,
-    },
-    /// A profile's token file cannot be read.
-    #[error("failed to read {}: {reason}; use a profile with the {role} token, or set RINGFENCE_TOKEN", .file.display())]
-    UnreadableToken {
-        /// The token's role.
-        role: String,
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        reason: String,
-    },
-    /// A profile's token file is empty.
-    #[error("{} is empty; write the {role} token to it, or set RINGFENCE_TOKEN", .file.display())]
-    EmptyToken {
-        /// The token's role.
-        role: String,
-        /// The file.
-        file: PathBuf,
-    },
-    /// A PEM file cannot be read.
-    #[error("failed to read {}: {reason}", .file.display())]
-    Pem {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        reason: String,
-    },
-    /// The client certificate is unusable.
-    #[error("RINGFENCE_CLIENT_CERT_FILE ({}): {reason}", .file.display())]
-    Certificate {
-        /// The file.
-        file: PathBuf,
-        /// The cause and its remedy.
-        reason: &'static str,
-    },
-    /// The client certificate's key is unusable.
-    #[error("RINGFENCE_CLIENT_KEY_FILE ({}): {reason}", .file.display())]
-    Key {
-        /// The file.
-        file: PathBuf,
-        /// The cause and its remedy.
-        reason: &'static str,
-    },
-    /// Only one of a client certificate and its key is set.
-    #[error("a client certificate needs both RINGFENCE_CLIENT_CERT_FILE and RINGFENCE_CLIENT_KEY_FILE")]
-    IncompleteIdentity,
-}
 
 /// Addresses, credentials and TLS files. Each field overrides what `dir` has.
 #[derive(Clone, Default)]

@@ -2,7 +2,10 @@
 //!
 //! Pending requests are written in one batch and available responses are read in one batch. As with HTTP,
 //! [`SendError::NotSent`] means that no part of the request was written.
-use super::{Connector, IDLE_TIMEOUT, KEEP_ALIVE, SendError, chain};
+use super::{
+    connector::{Connector, IDLE_TIMEOUT, KEEP_ALIVE},
+    error::{SendError, chain},
+};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use http::{Request, Response, Uri, header::CONNECTION, uri::Authority};

@@ -2,36 +2,28 @@
 //!
 //! A transport must return [`SendError::NotSent`] only if no byte of the request can have reached a node.
 //! Retry safety depends on this.
+mod connector;
+mod error;
 mod frames;
 
 use crate::call::ResponseLimit;
 use bytes::Bytes;
+#[cfg(feature = "tls-no-provider")]
+use connector::Connector;
+use connector::IDLE_TIMEOUT;
+pub use error::SendError;
+use error::chain;
 use http_body_util::{BodyExt, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::rt::Executor;
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioTimer,
 };
-use std::{error::Error, fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, pin::Pin, sync::Arc};
 use tokio_util::task::TaskTracker;
 
 /// Default maximum size of a response body, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// Idle timeout for an unused connection.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Idle time before pinging a multiplexed connection with calls in flight, and the timeout for that ping.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
-
-/// Error for a request that got no response.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SendError {
-    /// The request was not sent and had no effect.
-    #[error("not sent: {0}")]
-    NotSent(String),
-    /// The request may have arrived and taken effect.
-    #[error("no response: {0}")]
-    NoAnswer(String),
-}
 
 /// An in-flight request. Dropping it discards the response but does not undo the request.
 pub type Exchange = Pin<Box<dyn Future<Output = Result<http::Response<Bytes>, SendError>> + Send>>;
@@ -65,11 +57,6 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         false
     }
 }
-
-#[cfg(feature = "tls-no-provider")]
-type Connector = hyper_rustls::HttpsConnector<HttpConnector>;
-#[cfg(not(feature = "tls-no-provider"))]
-type Connector = HttpConnector;
 
 /// Pooled HTTP over TCP, with TLS for `https://` nodes.
 #[derive(Debug)]
@@ -166,16 +153,4 @@ where
     fn execute(&self, connection: F) {
         drop(self.0.spawn(connection));
     }
-}
-
-/// Formats an error with its causes, such as "client error (Connect): tcp connect error: connection refused".
-fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }

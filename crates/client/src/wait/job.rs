@@ -1,8 +1,9 @@
 //! The reservation of a job's write set, with or without a wait.
-use super::{Followed, QUEUED, Wait, clamped, millis, refused};
+use super::waiter::{Followed, QUEUED, Wait, clamped, refused};
 use crate::{
     call::Call,
     client::Client,
+    clock::millis,
     error::Error,
     response::{ApiResponse, decode},
 };

@@ -1,11 +1,11 @@
 //! The acquisition of a lease, with or without a wait.
-use super::{Followed, QUEUED, Wait, clamped, in_doubt, is_transient, millis};
+use super::waiter::{Followed, QUEUED, Wait, clamped, in_doubt};
 use crate::{
     call::{Call, fresh_key},
+    cancel::{CancelOnDrop, retry_rate_limited},
     client::Client,
-    clock::BootInstant,
-    error::Error,
-    hold::{CancelOnDrop, retry_rate_limited},
+    clock::{BootInstant, millis},
+    error::{Error, is_transient},
     response::{ApiResponse, Reply, decode},
 };
 use ringfence_protocol::{

@@ -3,15 +3,25 @@
 //! A new waiter is polled at once. A poll is not aborted to add one, because a closed connection marks all its waiters
 //! as away. Instead, all polls time out together, and their waiters are then regrouped into full chunks. A grant ends
 //! only the poll of its own chunk, so the cost of a handoff does not grow with the queue.
-use super::{is_transient, millis};
-use crate::{attempts::Step, backoff::jittered, call::Call, client::Client, error::Error, response::decode};
+use crate::{
+    attempts::Step,
+    backoff::jittered,
+    call::Call,
+    client::{
+        Client,
+        waiters::{PollOutcome, Waiter},
+    },
+    clock::millis,
+    error::{Error, is_transient},
+    response::decode,
+};
 use ringfence_protocol::{
-    ErrorCode, LeaseId, Problem,
-    api::{EARLY_GRANT, Lease, LeaseState, PollLeases, PolledLease, PolledLeases},
+    LeaseId,
+    api::{EARLY_GRANT, PollLeases, PolledLease, PolledLeases},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -34,53 +44,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const REGROUP_DELAY: Duration = Duration::from_millis(50);
 /// Short enough to try several nodes before a waiter loses its position.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// The end of a waiter's polls.
-#[derive(Debug, Clone)]
-pub(super) enum PollOutcome {
-    /// Has the lease if the poll has returned its first grant.
-    Held(Option<Box<Lease>>),
-    Ended(Box<Problem>),
-    /// A proxy or the credential does not permit the poll. The original request will tell the outcome.
-    Unsupported,
-}
-
-impl PollOutcome {
-    /// Returns `None` for a lease that still waits.
-    pub(super) fn of(polled: &PolledLease) -> Option<Self> {
-        if polled.state == LeaseState::Waiting {
-            return None;
-        }
-        if polled.state == LeaseState::Held {
-            return Some(Self::Held(polled.granted.clone()));
-        }
-        Some(match &polled.error {
-            Some(problem) if !matches!(problem.error, ErrorCode::NotFound | ErrorCode::Forbidden) => {
-                Self::Ended(Box::new(problem.clone()))
-            }
-            Some(_) | None => Self::Unsupported,
-        })
-    }
-}
-
-/// The waits of one credential.
-#[derive(Debug, Default)]
-pub(crate) struct Poller {
-    /// The channel to the task that polls. It is closed while nothing waits.
-    arrivals: Mutex<Option<mpsc::UnboundedSender<Waiter>>>,
-}
-
-impl Poller {
-    fn lock(&self) -> MutexGuard<'_, Option<mpsc::UnboundedSender<Waiter>>> {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[derive(Debug)]
-struct Waiter {
-    lease: LeaseId,
-    outcome: oneshot::Sender<PollOutcome>,
-}
 
 /// Waiters by their number of arrival.
 type Chunk = BTreeMap<u64, Waiter>;

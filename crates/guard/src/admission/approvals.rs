@@ -1,9 +1,10 @@
 //! The checks of a write that needs approval.
+use super::{records::Records, statement};
 use crate::{
-    fence::high_water_marks::{HighWaterMarks, Realm},
-    idempotency::{RecordId, Records, attempt::Attempt},
+    fence::high_water_marks::HighWaterMarks,
+    idempotency::{RecordId, attempt::Attempt},
+    realm::Realm,
     refusal::Reason,
-    verify::approval,
 };
 
 /// Checks that the approval is valid for this attempt and unused.

@@ -1,10 +1,13 @@
 //! The checks that make a write take effect once: its idempotency key, its business key, and the unresolved operations on
 //! its resource.
-use super::{Admission, Effect, Verdict};
+use super::{
+    records::Records,
+    verdict::{Admission, Effect, Verdict},
+};
 use crate::{
-    fence::high_water_marks::Realm,
-    history::local::History,
-    idempotency::{Record, RecordId, Records, StoredResponse, attempt::Attempt, response::Outcome},
+    history::History,
+    idempotency::{Record, RecordId, StoredResponse, attempt::Attempt, response::Outcome},
+    realm::Realm,
     refusal::Reason,
 };
 use ringfence_protocol::OperationState;

@@ -1,8 +1,20 @@
 //! The background tasks that use the store: recording the fences stream, watching for a failover, delivering
 //! receipts and evicting responses.
-use super::{BoxError, Client, ConnectError, SharedStore, StoreTask, TaskResult, receipts, store::Work};
-use crate::{Guard, store::calls::EndedMessages, telemetry::receipts::MAX_COUNT};
-use ringfence_client::EventBatch;
+use super::{
+    error::{BoxError, ConnectError},
+    receipts,
+    store::SharedStore,
+};
+use crate::{
+    Guard,
+    guard::{
+        StoreTask,
+        work::{TaskResult, Work},
+    },
+    telemetry::receipts::MAX_COUNT,
+    transaction::calls::EndedMessages,
+};
+use ringfence_client::{Client, EventBatch};
 use ringfence_protocol::api::TargetEvent;
 use std::{
     error::Error,

@@ -1,5 +1,5 @@
 //! A guard that finds its cluster through the environment.
-use super::{BoxError, SharedStore, StartingGuard};
+use super::{error::BoxError, starting::StartingGuard, store::SharedStore};
 use crate::Guard;
 use ringfence_client::{BuildError, Client, ClientBuilder, Role};
 

@@ -1,9 +1,13 @@
 //! The store's side of a lookup.
-use super::store::{SharedStore, StoreTask, TaskResult, Work};
+use super::store::SharedStore;
 use crate::{
     Guard, GuardError, Record, Transaction, VerifiedGrant, Version, WriteResponse,
+    guard::{
+        Lookups, Runner, StoreTask,
+        work::{PendingLookup, Work},
+    },
     idempotency::{RecordId, StoredResponse},
-    store::calls::{BegunRead, LookupRequest, ReadRequest},
+    transaction::calls::{BegunRead, LookupRequest, ReadRequest},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ringfence_protocol::{
@@ -12,34 +16,11 @@ use ringfence_protocol::{
     idempotency::IdempotencyKey,
 };
 use std::{
-    fmt,
-    pin::Pin,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-type Runner = dyn Fn(StoreTask) -> Pin<Box<dyn Future<Output = TaskResult> + Send>> + Send + Sync;
-
-/// The store in which a guard answers lookups.
-pub(crate) struct Lookups {
-    /// Names the database, so that a worker knows which writes and lookups have reached the same one. It is random
-    /// unless the store has an ID.
-    id: Mutex<String>,
-    first_read: tokio::sync::OnceCell<()>,
-    run: Box<Runner>,
-}
-
-/// A lookup, and the place for its result.
-#[derive(Debug)]
-pub(super) struct PendingLookup {
-    grant: VerifiedGrant,
-    lookup: Lookup,
-    /// The caller's account if the service has accounts, or an empty text if the caller has none.
-    account: Option<String>,
-    result: OnceLock<LookupResult>,
-}
 
 impl Guard {
     /// Lets `GuardLayer` answer the lookups of strict jobs from `store`, which must be the store of all its writes.
@@ -248,11 +229,5 @@ impl PendingLookup {
             body: shown.map(|response| BASE64_STANDARD.encode(&response.body)),
             headers: shown.map(|response| response.headers.clone()),
         }
-    }
-}
-
-impl fmt::Debug for Lookups {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lookups").field("id", &self.id).finish_non_exhaustive()
     }
 }

@@ -1,15 +1,17 @@
 //! The connection between a guard and its cluster: keys, the fences stream and receipts. See [`Guard::connect`].
-pub(crate) mod activity;
 mod connection;
 mod environment;
+mod error;
 pub(crate) mod lookup;
 mod receipts;
 mod starting;
 mod store;
 
+pub use crate::guard::{StoreTask, work::TaskResult};
+pub use error::ConnectError;
 pub use ringfence_client::Client;
 pub use starting::StartingGuard;
-pub use store::{SharedStore, StoreTask, TaskResult};
+pub use store::SharedStore;
 
 use crate::{
     Guard, Keys, Verifier,
@@ -30,28 +32,6 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval between key refreshes, and so the time for which a removed signing key stays trusted.
 const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-
-type BoxError = Box<dyn Error + Send + Sync>;
-
-/// An error from [`Guard::connect`].
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConnectError {
-    /// The cluster's public keys could not be fetched.
-    #[error("failed to fetch the cluster's keys; check the node URLs and the CA certificate")]
-    Keys(#[from] KeysError),
-    /// The cluster rejected the request for the fences stream.
-    #[error(
-        "failed to follow the fences stream ({0}); use a token with the `target` role, and a new one after a cluster restore"
-    )]
-    Stream(ringfence_client::Error),
-    /// The store failed.
-    #[error("failed to record the fences stream; check that the database is reachable and migrated")]
-    Store(#[source] BoxError),
-    /// The function that was passed to [`Guard::connect_with`] failed.
-    #[error("failed to create the client for the cluster")]
-    Client(#[source] BoxError),
-}
 
 /// Fetches the cluster's public keys once, for a service that has no token.
 ///

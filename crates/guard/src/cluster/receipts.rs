@@ -1,11 +1,10 @@
 //! Sends claimed receipts to the audit journal.
-use super::Client;
 use crate::{
     effects::outbox::{PendingMessage, UNSIGNED_RECEIPTS},
     receipt_for_cluster,
-    store::calls::EndedMessages,
+    transaction::calls::EndedMessages,
 };
-use ringfence_client::{Call, Error};
+use ringfence_client::{Call, Client, Error};
 use ringfence_protocol::{
     ErrorCode,
     api::{AuditBatchResult, MAX_BATCH_RECEIPTS},

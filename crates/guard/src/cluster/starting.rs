@@ -1,6 +1,7 @@
 //! A guard that connects in the background, so that its service can serve people while the cluster is down.
-use super::{Client, SharedStore};
+use super::store::SharedStore;
 use crate::Guard;
+use ringfence_client::Client;
 use ringfence_protocol::Tenant;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::{

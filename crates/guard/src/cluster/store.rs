@@ -1,52 +1,20 @@
 //! Access to the service's store from the background tasks.
-use super::lookup::PendingLookup;
+#[cfg(feature = "cluster-no-provider")]
+use crate::guard::work::{TaskResult, Work};
 use crate::{
-    Guard, Transaction, UndecidedCluster,
-    effects::outbox::{PendingMessage, RECEIPTS},
-    store::calls::{BegunRead, EndedMessages, MessageRequest, ReadRequest},
-    telemetry::receipts,
+    Transaction, UndecidedCluster, effects::outbox::RECEIPTS, guard::StoreTask, telemetry::receipts,
+    transaction::calls::MessageRequest,
 };
-use ringfence_protocol::api::TargetEvent;
 use std::error::Error;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// Half of a node's default limit on a body, because a batch can exceed this by one receipt.
 const RECEIPT_BATCH_BYTES: u64 = 128 * 1024;
-
-/// The result of a [`StoreTask`].
-pub type TaskResult = Result<Vec<PendingMessage>, Box<dyn Error + Send + Sync>>;
 
 /// A database in which [`Guard::connect`] can begin transactions. Implement it to use another connection pool.
 pub trait SharedStore: Send + Sync + 'static {
     /// Begins a transaction and passes it to [`StoreTask::run`].
     fn run(&self, task: StoreTask) -> impl Future<Output = TaskResult> + Send;
-}
-
-/// Background work that needs one transaction.
-#[derive(Debug)]
-pub struct StoreTask {
-    pub(super) guard: Guard,
-    pub(super) work: Work,
-}
-
-#[derive(Debug, Clone)]
-pub(super) enum Work {
-    Apply(Vec<TargetEvent>),
-    /// The last events of the stream's initial snapshot.
-    FinishSnapshot(Vec<TargetEvent>),
-    ReportClusters,
-    ReadInstance(Arc<OnceLock<String>>),
-    /// Also counts the undelivered receipts.
-    ClaimReceipts(Arc<OnceLock<u32>>),
-    EndReceipts(EndedMessages),
-    Retire,
-    LookUp(Arc<PendingLookup>),
-    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-    Observe(crate::VerifiedGrant),
-    ReadId,
-    BeginRead(ReadRequest, Arc<OnceLock<BegunRead>>),
-    #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-    ReadTemplates(Arc<OnceLock<Option<serde_json::Value>>>),
 }
 
 impl StoreTask {
@@ -136,7 +104,7 @@ async fn locked<T: Send + 'static>(
 #[cfg(feature = "sqlite")]
 impl SharedStore for Arc<std::sync::Mutex<rusqlite::Connection>> {
     async fn run(&self, task: StoreTask) -> TaskResult {
-        locked(self, move |db| crate::store::poll_once(task.run(crate::sqlite::begin(db)?))).await
+        locked(self, move |db| crate::transaction::poll_once(task.run(crate::sqlite::begin(db)?))).await
     }
 }
 
@@ -144,7 +112,7 @@ impl SharedStore for Arc<std::sync::Mutex<rusqlite::Connection>> {
 impl SharedStore for Arc<std::sync::Mutex<crate::SledStore>> {
     async fn run(&self, task: StoreTask) -> TaskResult {
         locked(self, move |store| {
-            let messages = crate::store::poll_once(task.run(store.begin()?))?;
+            let messages = crate::transaction::poll_once(task.run(store.begin()?))?;
             if matches!(task.work, Work::FinishSnapshot(_)) {
                 store.mark_reseeded(&task.guard);
             }
@@ -178,6 +146,7 @@ impl SharedStore for sqlx::PgPool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transaction::calls::EndedMessages;
     use crate::{
         Attempt, Command, MemoryStore, WriteResponse,
         clock::ManualClock,

@@ -32,17 +32,6 @@ pub enum Stage {
     Rejected,
 }
 
-/// Request metadata for a receipt.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Trace {
-    /// The request ID.
-    pub request_id: Option<String>,
-    /// The HTTP method.
-    pub method: Option<String>,
-    /// The request path.
-    pub route: Option<String>,
-}
-
 /// The resources of protected tables that a write has changed, as `ringfence.settle` reports them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -268,7 +257,7 @@ fn hash_of(key: &str) -> String {
 #[derive(Deserialize)]
 struct ReceiptClaims {
     stage: api::Stage,
-    resource: ResourceId,
+    pub(crate) resource: ResourceId,
     action: Action,
     method: Option<String>,
     route: Option<String>,
@@ -286,9 +275,9 @@ struct ReceiptClaims {
     provider_reference: Option<String>,
     resulting_etag: Option<String>,
     status: Option<u16>,
-    error: Option<String>,
+    pub(crate) error: Option<String>,
     #[serde(flatten)]
-    written: Written,
+    pub(crate) written: Written,
     #[serde(default)]
     conflicts: Vec<ResourceChanges>,
 }
@@ -344,6 +333,7 @@ impl From<ReceiptClaims> for AuditReceipt {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::idempotency::attempt::Trace;
     use crate::{Command, testing::TestGrants};
     use ringfence_protocol::idempotency::IdempotencyKey;
 

@@ -1,57 +1,11 @@
 //! Applies the fence stream to the high-water marks, so that stale holders are rejected even before a newer
 //! holder writes.
-use super::high_water_marks::{HighWaterMarks, LeaseTombstone, ModeMarks, Realm};
-use crate::{
-    error::GuardError,
-    guard::Guard,
-    store::{InProcess, Transaction, poll_once},
-};
-use ringfence_protocol::{
-    Fence, Mode,
-    api::{FenceEvent, TargetEvent},
-};
+use super::high_water_marks::{HighWaterMarks, LeaseTombstone, ModeMarks};
+use crate::realm::Realm;
+use ringfence_protocol::{Fence, Mode, api::FenceEvent};
 
 /// Retention of ended lease IDs: the maximum grant TTL of one hour, plus a margin for clock skew.
 const ENDED_LEASE_RETENTION_MS: u64 = 2 * 3_600_000;
-
-impl Guard {
-    /// Records a message of `/v1/fences?withdrawals=true&policy=true`: [`learn_in`](Self::learn_in), plus withdrawn
-    /// approvals, changes of policy and freezes.
-    ///
-    /// # Errors
-    /// The store's error. Nothing was recorded; retry with the same events.
-    pub async fn apply_events_in<S: Transaction>(
-        &self,
-        mut transaction: S,
-        events: &[TargetEvent],
-    ) -> Result<(), GuardError<S::Error>> {
-        self.unstored.note_policy(events);
-        let (mut fences, mut withdrawals) = (Vec::new(), Vec::new());
-        for event in events {
-            if let TargetEvent::Fence(fence) = event {
-                fences.push(fence.clone());
-            } else if let TargetEvent::Withdrawal(withdrawal) = event {
-                withdrawals.push(withdrawal.clone());
-            }
-        }
-        if !withdrawals.is_empty() {
-            transaction.withdraw(self.realm(), &withdrawals, self.now_unix_ms()).await?;
-        }
-        self.learn_in(transaction, &fences).await
-    }
-
-    /// Synchronous version of [`apply_events_in`](Self::apply_events_in) for in-process stores.
-    ///
-    /// # Errors
-    /// Fails if the store fails.
-    pub fn apply_events<S: InProcess>(
-        &self,
-        transaction: S,
-        events: &[TargetEvent],
-    ) -> Result<(), GuardError<S::Error>> {
-        poll_once(self.apply_events_in(transaction, events))
-    }
-}
 
 /// Applies fence events. Idempotent and independent of order.
 pub(crate) fn learn<M: HighWaterMarks + ?Sized>(
@@ -96,6 +50,6 @@ fn end_by_id(event: &FenceEvent, now_unix_ms: u64) -> Option<LeaseTombstone> {
     (!by_mark).then_some(LeaseTombstone { fence, until_unix_ms })
 }
 
-pub(super) fn unclean_end(event: &FenceEvent) -> Option<Fence> {
+pub(crate) fn unclean_end(event: &FenceEvent) -> Option<Fence> {
     event.end_fence.filter(|_| event.ended.is_some_and(|reason| !reason.is_clean()))
 }

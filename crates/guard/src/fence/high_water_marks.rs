@@ -2,20 +2,12 @@
 //!
 //! Marks never decrease. They are stored at exactly the scopes named in grants and never propagated, so a
 //! mark cannot cover more than was granted. Overlapping scopes are looked up when a grant is checked.
+use crate::realm::Realm;
 use ringfence_protocol::{
-    ApprovalId, Fence, LeaseId, Mode, Scope, Tenant,
+    ApprovalId, Fence, LeaseId, Mode, Scope,
     claims::{GrantClaims, GrantScope},
     id::{ClusterId, Incarnation},
 };
-
-/// A fencing namespace. Fences from different clusters or tenants are never compared.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Realm {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The tenant.
-    pub tenant: Tenant,
-}
 
 /// The high-water mark for each mode, of one scope or combined over several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

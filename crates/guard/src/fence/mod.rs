@@ -5,7 +5,6 @@
 pub(crate) mod bindings;
 pub(crate) mod events;
 pub(crate) mod high_water_marks;
-pub(crate) mod unstored;
 
 use crate::{
     idempotency::command::Request,

@@ -1,11 +1,6 @@
 //! Recovery from a restored store or a recreated cluster.
-pub(crate) mod local;
-
-use crate::{
-    Guard, GuardError, Transaction, VerifiedGrant,
-    store::{InProcess, poll_once},
-};
-use ringfence_protocol::{ErrorCode, Fence, Problem, Scope, id::ClusterId};
+use crate::{FenceState, ModeMarks, Realm, fence::high_water_marks::HighWaterMarks};
+use ringfence_protocol::{Fence, Mode, Tenant, claims::GrantClaims, id::ClusterId};
 use serde::{Deserialize, Serialize};
 
 /// The scope that stands for a whole store.
@@ -51,129 +46,43 @@ pub enum ClusterDecision {
     Discard,
 }
 
-impl Guard {
-    /// Protects a store that was restored from a backup. Do not accept writes until this call returns.
-    ///
-    /// `grant` may be for any scope, but its lease must have been acquired after the restore. All earlier grants of the
-    /// tenant are then rejected, and versions continue above those that may have been lost.
-    ///
-    /// # Errors
-    /// Returns [`GuardError`] if the store fails.
-    pub async fn reseed_all_in<S: Transaction>(
-        &self,
-        transaction: S,
-        grant: &VerifiedGrant,
-    ) -> Result<Reseeded, GuardError<S::Error>> {
-        self.reseed_scopes(transaction, grant, &[]).await
-    }
+/// The facts about a store's past that every write needs. Stored as JSON.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct History {
+    pub(crate) version_floor: u64,
+    /// The fence of each reseed that covered a whole tenant.
+    reseeds: Vec<(ClusterId, Tenant, Fence)>,
+    decisions: Vec<(ClusterId, Tenant, ClusterId, ClusterDecision)>,
+    /// The clusters whose grants have been seen, which the store takes from its incarnations.
+    #[serde(skip)]
+    pub(crate) clusters: Vec<ClusterId>,
+}
 
-    /// Protects an in-process store that was restored from a backup.
-    ///
-    /// # Errors
-    /// See [`Guard::reseed_all_in`].
-    pub fn reseed_all<S: InProcess>(
-        &self,
-        transaction: S,
-        grant: &VerifiedGrant,
-    ) -> Result<Reseeded, GuardError<S::Error>> {
-        poll_once(self.reseed_all_in(transaction, grant))
-    }
-
-    /// Like [`Guard::reseed_all_in`], but rejects earlier grants only on `scopes`. If they cover none of the resources
-    /// that have been written, the whole store is protected.
-    ///
-    /// # Errors
-    /// Returns `invalid_field` if `scopes` is empty, or [`GuardError`] if the store fails.
-    pub async fn reseed_in<S: Transaction>(
-        &self,
-        transaction: S,
-        grant: &VerifiedGrant,
-        scopes: &[Scope],
-    ) -> Result<(), GuardError<S::Error>> {
-        if scopes.is_empty() {
-            return Err(Problem::new(
-                ErrorCode::InvalidField,
-                "`scopes` is empty; use `reseed_all` to protect the whole store",
-            )
-            .into());
+impl History {
+    /// Adds the mark that a reseed has put on every scope.
+    pub(crate) fn raise(&self, grant: &GrantClaims, seen: &mut FenceState) {
+        for (_, _, fence) in self
+            .reseeds
+            .iter()
+            .filter(|(cluster, tenant, _)| (*cluster, tenant) == (grant.iss, &grant.tenant))
+        {
+            seen.entries
+                .iter_mut()
+                .for_each(|entry| entry.marks.raise(&ModeMarks::of(Mode::Exclusive, *fence)));
         }
-        self.reseed_scopes(transaction, grant, scopes).await.map(drop)
     }
 
-    /// Protects some scopes of an in-process store that was restored from a backup.
-    ///
-    /// # Errors
-    /// See [`Guard::reseed_in`].
-    pub fn reseed<S: InProcess>(
-        &self,
-        transaction: S,
-        grant: &VerifiedGrant,
-        scopes: &[Scope],
-    ) -> Result<(), GuardError<S::Error>> {
-        poll_once(self.reseed_in(transaction, grant, scopes))
-    }
-
-    async fn reseed_scopes<S: Transaction>(
-        &self,
-        mut transaction: S,
-        grant: &VerifiedGrant,
-        scopes: &[Scope],
-    ) -> Result<Reseeded, GuardError<S::Error>> {
-        self.verifier.check_realm(grant.claims())?;
-        let report = transaction.reseed(grant.claims(), scopes).await?;
-        transaction.commit().await?;
-        #[cfg(feature = "tracing")]
-        if report.uncovered > 0 {
-            tracing::warn!(?report, "some resources are outside the reseeded scopes; use `reseed_all`");
-        } else if report.resources == 0 {
-            tracing::warn!(
-                ?report,
-                "the store has no record of a guarded write; if the backup left out the guard's tables, retried writes will run twice"
-            );
-        } else {
-            tracing::info!(?report, "reseeded the store");
-        }
-        Ok(report)
-    }
-
-    /// Lists the other clusters whose records are in the store, as they are after a cluster was recreated. Until you
-    /// decide about them, a write that repeats one of their keys on the same resource gets `outcome_unknown`.
-    ///
-    /// # Errors
-    /// Returns [`GuardError`] if the store fails.
-    pub async fn undecided_clusters<S: Transaction>(
-        &self,
-        mut transaction: S,
-    ) -> Result<Vec<UndecidedCluster>, GuardError<S::Error>> {
-        let found = transaction.undecided_clusters(self.realm()).await?;
-        transaction.commit().await.map(|()| found)
-    }
-
-    /// Honours the records of the cluster that this one replaces: its keys replay, and its unknown effects block their
-    /// resources until they are [resolved](Guard::resolve).
-    ///
-    /// # Errors
-    /// Fails if `other` has not used the store, or if the store fails.
-    pub async fn adopt<S: Transaction>(
-        &self,
-        mut transaction: S,
-        other: ClusterId,
-    ) -> Result<(), GuardError<S::Error>> {
-        transaction.decide_cluster(self.realm(), other, ClusterDecision::Adopt).await?;
-        transaction.commit().await
-    }
-
-    /// Ignores the records of another cluster, so that its keys can run again. Nothing is deleted, so this is also
-    /// right for clusters that share a store on purpose.
-    ///
-    /// # Errors
-    /// See [`Guard::adopt`].
-    pub async fn discard<S: Transaction>(
-        &self,
-        mut transaction: S,
-        other: ClusterId,
-    ) -> Result<(), GuardError<S::Error>> {
-        transaction.decide_cluster(self.realm(), other, ClusterDecision::Discard).await?;
-        transaction.commit().await
+    /// Returns the same tenant in each other cluster that has not been discarded, and whether it has been adopted.
+    pub(crate) fn others(&self, own: &Realm) -> impl Iterator<Item = (Realm, bool)> {
+        self.clusters.iter().filter(move |other| **other != own.cluster).filter_map(move |&cluster| {
+            let decided = self
+                .decisions
+                .iter()
+                .find(|(by, tenant, other, _)| (*by, tenant, *other) == (own.cluster, &own.tenant, cluster));
+            let decision = decided.map(|(.., decision)| *decision);
+            (decision != Some(ClusterDecision::Discard))
+                .then(|| (Realm { cluster, tenant: own.tenant.clone() }, decision.is_some()))
+        })
     }
 }

@@ -1,5 +1,5 @@
 //! The headers that keep a cache from giving an agent a person's copy, or an earlier one of its own.
-use crate::idempotency::response::VERSION_HEADER;
+use crate::headers::VERSION_HEADER;
 use http::{
     HeaderMap, HeaderValue,
     header::{CACHE_CONTROL, EXPIRES, VARY},

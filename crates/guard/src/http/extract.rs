@@ -7,8 +7,11 @@ use super::{
     spellings::is_unusual,
 };
 use crate::{
-    effects::receipt::Trace,
-    idempotency::{attempt::Attempt, command::Command, forms::Origin, route},
+    idempotency::{
+        attempt::{Attempt, Origin, Trace},
+        command::Command,
+        route,
+    },
     precondition::{Expected, Preconditions},
     refusal::{Reason, Refusal},
     verify::{VerifiedApproval, VerifiedGrant},

@@ -3,8 +3,8 @@ use super::{declarations::Declarations, query::Query};
 use crate::{
     guard::Guard,
     idempotency::command::Command,
-    precondition::{Expected, MissingVersion, Preconditions},
-    refusal::{MissingPrecondition, Reason, Refusal, Unauthenticated},
+    precondition::{Expected, Preconditions},
+    refusal::{MissingPrecondition, MissingVersion, Reason, Refusal, Unauthenticated},
     verify::{VerifiedApproval, VerifiedGrant},
 };
 use http::{

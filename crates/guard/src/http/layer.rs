@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     guard::Guard,
-    idempotency::{command::Command, response::VERSION_HEADER},
+    headers::VERSION_HEADER,
+    idempotency::command::Command,
     refusal::{MissingPrecondition, Reason, Refusal},
     telemetry::requests::{count_rejection, record_write},
     verify::VerifiedGrant,
@@ -161,7 +162,7 @@ impl GuardLayer {
     /// Marks a response that comes from the store, if a lookup can find its record later.
     #[cfg(feature = "cluster-no-provider")]
     async fn with_guard_id(&self, mut response: Response) -> Response {
-        let is_from_store = response.headers().contains_key(super::OUTCOME_HEADER);
+        let is_from_store = response.headers().contains_key(super::response::OUTCOME_HEADER);
         if is_from_store && let Some(id) = self.guard.database_id().await.and_then(|id| id.parse().ok()) {
             response.headers_mut().insert(Lookup::GUARD_HEADER, id);
         }

@@ -1,8 +1,7 @@
 //! Lookups, with which the worker of a strict job learns which of its writes the store has.
 use super::{
-    OUTCOME_HEADER,
     headers::{GuardHeaders, is_write},
-    response::Rejection,
+    response::{OUTCOME_HEADER, Rejection},
     route::Routes,
 };
 use crate::Guard;

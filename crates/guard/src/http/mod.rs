@@ -15,12 +15,15 @@
 //! transaction. Call it through [`run_to_end`] and return the resulting [`Done`](crate::Done).
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod caching;
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+mod caller;
 mod declarations;
 mod extract;
 mod headers;
 mod layer;
 #[cfg(feature = "cluster-no-provider")]
 mod lookup;
+mod position_options;
 mod positions;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod protected;
@@ -42,9 +45,9 @@ mod writer;
 pub use declarations::AddActions;
 pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
-pub use positions::DisregardsIndependent;
+pub use position_options::DisregardsIndependent;
 #[cfg(all(feature = "cluster-no-provider", feature = "sqlx"))]
-pub use protected::operations::Operation;
+pub use protected::classify::Operation;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 pub use protected::{ProtectLayer, ProtectService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};

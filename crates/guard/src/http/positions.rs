@@ -1,32 +1,10 @@
 //! A route's use of read positions.
-use serde_json::Value;
-
-/// Returns whether a command neither sets nor depends on the columns that change independently.
-pub type DisregardsIndependent = fn(&Value) -> bool;
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct PositionOptions {
-    pub(super) is_checked: bool,
-    /// Whether the route has declined the check, which `ProtectLayer` otherwise adds.
-    pub(super) is_declined: bool,
-    /// On a read, that it is a direct one. On a write, that it needs one of its own resource.
-    pub(super) is_direct: bool,
-    pub(super) disregards_independent: Option<DisregardsIndependent>,
-}
-
-impl PositionOptions {
-    pub(super) const NONE: Self =
-        Self { is_checked: false, is_declined: false, is_direct: false, disregards_independent: None };
-
-    pub(super) const fn is_used(&self) -> bool {
-        self.is_checked || self.is_direct
-    }
-}
+use super::position_options::DisregardsIndependent;
 
 /// Makes each write check positions. A read has the `ETag` of its whole resource, so it is direct unless another read is
 /// declared to show more.
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
-pub(super) fn apply_defaults(routes: &mut [super::Route]) {
+pub(super) fn apply_defaults(routes: &mut [super::route::Route]) {
     let family = |resource: &'static str| -> Vec<&str> {
         resource.split('/').map(|segment| if segment.contains('{') { "{}" } else { segment }).collect()
     };
@@ -38,7 +16,7 @@ pub(super) fn apply_defaults(routes: &mut [super::Route]) {
     }
     // A read that is named by its response can be of any family.
     if !routes.iter().any(|route| route.positions.is_checked)
-        || routes.iter().any(super::Route::is_named_by_response)
+        || routes.iter().any(super::route::Route::is_named_by_response)
     {
         return;
     }
@@ -47,17 +25,7 @@ pub(super) fn apply_defaults(routes: &mut [super::Route]) {
     }
 }
 
-// Functions have no reliable equality.
-impl PartialEq for PositionOptions {
-    fn eq(&self, other: &Self) -> bool {
-        (self.is_checked, self.is_declined, self.is_direct)
-            == (other.is_checked, other.is_declined, other.is_direct)
-    }
-}
-
-impl Eq for PositionOptions {}
-
-impl super::Route {
+impl super::route::Route {
     /// Declares a [direct](Self::direct) read whose URL does not name its resource, for example because it has a slug.
     ///
     /// The handler names the resource in the response header `Ringfence-Resource`.

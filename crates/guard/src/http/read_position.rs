@@ -1,7 +1,7 @@
 //! The read position in the response to an agent's read.
 use super::read_tables::ResourceTables;
 use crate::{
-    Guard, Version, idempotency::response::VERSION_HEADER, postgres::statement_log, store::calls::ReadRequest,
+    Guard, Version, headers::VERSION_HEADER, postgres::statement_log, transaction::calls::ReadRequest,
 };
 use axum_core::response::Response;
 use http::{HeaderValue, Method, StatusCode, header::ETAG};

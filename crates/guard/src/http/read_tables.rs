@@ -1,6 +1,6 @@
 //! Compares the statements of a direct read with the tables of its resource. A read that omits a join table would hide a
 //! row that a person has added, and the next write would erase it.
-use crate::{Guard, store::calls::ReadRequest};
+use crate::{Guard, transaction::calls::ReadRequest};
 use ringfence_protocol::ResourceId;
 use serde::Deserialize;
 use std::collections::BTreeMap;

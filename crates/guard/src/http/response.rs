@@ -1,14 +1,17 @@
 //! HTTP responses for errors, operation results and versioned resources.
-use crate::idempotency::extent::{add_members, with_members};
 use crate::{
     error::GuardError,
     idempotency::{
         command::Command,
-        response::{Done, KEPT_HEADERS, Outcome, VERSION_HEADER},
+        response::{Done, Outcome},
     },
     precondition::etag::Version,
     refusal::Refusal,
     telemetry::requests::UncountedRejection,
+};
+use crate::{
+    headers::{KEPT_HEADERS, VERSION_HEADER},
+    idempotency::extent::{add_members, with_members},
 };
 use axum_core::response::{IntoResponse, Response};
 use http::{

@@ -3,7 +3,7 @@
 //! One declaration drives the responses, the discovery route and the service's OpenAPI document.
 use super::{
     declarations::{AddActions, Declarations},
-    positions::PositionOptions,
+    position_options::PositionOptions,
 };
 use crate::guard::Guard;
 use axum_core::response::{IntoResponse, Response};

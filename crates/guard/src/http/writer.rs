@@ -1,10 +1,14 @@
 //! The extractor through which a handler writes, whether a person or an agent calls it.
 use super::{
-    GuardedAction, Rejection, Route, declarations::named_input, protected::UnknownCaller, response::internal,
+    caller::UnknownCaller,
+    declarations::named_input,
+    extract::GuardedAction,
+    response::{Rejection, internal},
+    route::Route,
 };
 use crate::{
     Admitted, Attempt, Command, Guard, Write, WriteResponse,
-    protection::Positions,
+    idempotency::attempt::Positions,
     store::postgres::{session::Session, statement::Statement},
 };
 use axum_core::{

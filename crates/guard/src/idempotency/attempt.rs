@@ -1,11 +1,11 @@
 //! An attempt at an operation: a grant, an idempotency key and a command.
-use super::{command::Command, forms::Origin};
+use super::command::Command;
 use crate::{
-    effects::receipt::Trace,
     precondition::Expected,
     verify::{VerifiedApproval, VerifiedGrant},
 };
 use ringfence_protocol::{Fingerprint, Problem, idempotency::IdempotencyKey};
+use std::sync::{Arc, OnceLock};
 
 /// One attempt at an operation.
 ///
@@ -46,7 +46,7 @@ pub struct Attempt {
     #[cfg(any(feature = "postgres", feature = "sqlx"))]
     pub(crate) denied: Option<String>,
     #[cfg(any(feature = "postgres", feature = "sqlx"))]
-    pub(crate) positions: Option<crate::protection::Positions>,
+    pub(crate) positions: Option<Positions>,
 }
 
 impl Attempt {
@@ -156,4 +156,41 @@ impl Attempt {
     pub const fn expected(&self) -> Option<&Expected> {
         self.expected.as_ref()
     }
+}
+
+/// Request metadata for a receipt.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Trace {
+    /// The request ID.
+    pub request_id: Option<String>,
+    /// The HTTP method.
+    pub method: Option<String>,
+    /// The request path.
+    pub route: Option<String>,
+}
+
+/// The read positions of a write to a service that uses them, and what its route does with them.
+#[cfg(any(feature = "postgres", feature = "sqlx"))]
+#[derive(Debug, Clone)]
+pub(crate) struct Positions {
+    /// The request's header, which may be empty.
+    pub(crate) header: String,
+    pub(crate) is_checked: bool,
+    pub(crate) needs_direct_read: bool,
+    pub(crate) disregards_independent: bool,
+}
+
+/// The facts about an HTTP request from which the other forms of its command follow.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Origin {
+    /// The method and the fixed part of the path, as in `POST flags/enable`.
+    pub(crate) route: Option<String>,
+    /// Whether another route has the same resource and action. `None` if the routes are not known.
+    pub(crate) is_shared: Option<bool>,
+    /// A key in the resource that the route does not accept unless the attempt is protected.
+    pub(crate) unusual_key: Option<String>,
+    /// The command that `GuardedRouter` took from its extractor before 0.2.0. It can lack an input.
+    pub(crate) extracted: Option<Command>,
+    /// Receives the approver's form, with which the layer describes its response.
+    pub(crate) shown: Option<Arc<OnceLock<Command>>>,
 }

@@ -1,6 +1,5 @@
 //! Keeps credentials out of stored responses, and out of the commands that approvers and the journal get.
-use super::{attempt::Attempt, command::Command};
-use crate::upgrade;
+use super::{attempt::Attempt, command::Command, upgrade};
 use hmac::{Hmac, KeyInit, Mac};
 use ringfence_protocol::{
     Fingerprint, Tenant,
@@ -18,7 +17,7 @@ pub(super) fn has_credential(body: &[u8]) -> bool {
 }
 
 impl Command {
-    pub(super) fn has_credential(&self) -> bool {
+    pub(crate) fn has_credential(&self) -> bool {
         let headers = self.form["headers"].as_object().filter(|_| self.is_wrapped);
         contains_credential(&self.form)
             || headers.into_iter().flatten().any(|(name, value)| is_secret_header(name, value))

@@ -2,50 +2,11 @@
 //!
 //! An approver gets the command with its credentials concealed, and with its route if that could be mistaken for another.
 //! A client that computes the command, a record and an open approval can have any of the other forms.
-use super::{attempt::Attempt, command::Command};
-use crate::{error::GuardError, store::Transaction, upgrade};
+use super::{attempt::Attempt, command::Command, upgrade};
 use ringfence_protocol::{ErrorCode, Fingerprint, Problem};
-use std::{
-    borrow::Cow,
-    sync::{Arc, OnceLock},
-};
-
-/// The facts about an HTTP request from which the other forms of its command follow.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Origin {
-    /// The method and the fixed part of the path, as in `POST flags/enable`.
-    pub(crate) route: Option<String>,
-    /// Whether another route has the same resource and action. `None` if the routes are not known.
-    pub(crate) is_shared: Option<bool>,
-    /// A key in the resource that the route does not accept unless the attempt is protected.
-    pub(crate) unusual_key: Option<String>,
-    /// The command that `GuardedRouter` took from its extractor before 0.2.0. It can lack an input.
-    pub(crate) extracted: Option<Command>,
-    /// Receives the approver's form, with which the layer describes its response.
-    pub(crate) shown: Option<Arc<OnceLock<Command>>>,
-}
 
 impl Attempt {
-    /// Returns the attempt with its final command and fingerprints. The store's key is read only for a credential.
-    pub(crate) async fn identified<S: Transaction>(
-        &self,
-        transaction: &mut S,
-    ) -> Result<Cow<'_, Self>, GuardError<S::Error>> {
-        let key = if self.command.has_credential() { Some(transaction.command_key().await?) } else { None };
-        let Origin { is_shared, unusual_key, extracted, .. } = &self.origin;
-        let is_plain = *is_shared == Some(false) || self.origin.route.is_none();
-        if key.is_none() && is_plain && unusual_key.is_none() && extracted.is_none() {
-            return Ok(Cow::Borrowed(self));
-        }
-
-        let attempt = self.with_forms(key.as_deref());
-        if let Some(shown) = &self.origin.shown {
-            shown.get_or_init(|| attempt.command.clone());
-        }
-        Ok(Cow::Owned(attempt))
-    }
-
-    fn with_forms(&self, key: Option<&[u8]>) -> Self {
+    pub(crate) fn with_forms(&self, key: Option<&[u8]>) -> Self {
         let claims = self.grant.claims();
         let fingerprint = |command: &Command| command.fingerprint(&claims.tenant);
         let route = self.origin.route.as_deref().filter(|_| self.origin.is_shared != Some(false));

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     error::GuardError,
-    precondition::{Expected, MissingVersion, etag::Version},
-    refusal::{Reason, Refusal},
+    precondition::{Expected, etag::Version},
+    refusal::{MissingVersion, Reason, Refusal},
 };
 use ringfence_protocol::{ErrorCode, OperationState, Problem};
 use serde_json::json;

@@ -1,35 +1,11 @@
 //! Responses that are stored with an operation and replayed to retries.
 use super::credentials::has_credential;
+pub use crate::headers::{REPLAYED_HEADERS, VERSION_HEADER};
 use crate::precondition::etag::Version;
 use ringfence_protocol::{
     CHANGED_HEADER, CREATED_HEADER, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER,
 };
 use serde::{Deserialize, Serialize};
-
-/// The header that carries the resource version, for clients behind proxies that rewrite `ETag`.
-pub const VERSION_HEADER: &str = "ringfence-version";
-
-/// The member of a refusal or of a lookup's record with the headers that outlast a response which is not stored.
-pub(crate) const KEPT_HEADERS: &str = "kept_headers";
-
-/// The lowercase names of the headers stored for replay.
-///
-/// Cookies, credentials, `Date`, rate limits and request IDs are excluded because they apply only to the
-/// original request.
-pub const REPLAYED_HEADERS: &[&str] = &[
-    "cache-control",
-    "content-disposition",
-    "content-encoding",
-    "content-language",
-    "content-location",
-    "content-type",
-    "etag",
-    "last-modified",
-    "link",
-    "location",
-    "preference-applied",
-    VERSION_HEADER,
-];
 
 /// A response to a guarded write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

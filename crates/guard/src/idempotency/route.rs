@@ -2,17 +2,11 @@
 //!
 //! It is usually not part of the fingerprint, because clients compute that to request an approval. It is stored among the
 //! response's headers, as the other guards do, and is never sent.
-use super::{Record, StoredResponse, attempt::Attempt, response::Outcome};
-use crate::{Reason, admission::Verdict};
+use super::{Record, StoredResponse, attempt::Attempt};
 
-const HEADER: &str = "ringfence-route";
+pub(crate) const HEADER: &str = "ringfence-route";
 /// The fingerprint of a command that was taken from the body as sent. It is stored in the same way.
-const COMMAND_HEADER: &str = "ringfence-command";
-
-/// Returns whether a stored header is for the guard's own use.
-fn is_private(name: &str) -> bool {
-    matches!(name, HEADER | COMMAND_HEADER)
-}
+pub(crate) const COMMAND_HEADER: &str = "ringfence-command";
 
 #[cfg(feature = "axum")]
 pub(crate) fn digest(method: &str, path: &str, parameters: &str) -> String {
@@ -51,21 +45,6 @@ pub(crate) fn store(record: &mut Record, attempt: &Attempt) {
     }
 }
 
-/// Rejects the replay of another route's response.
-pub(crate) fn check(verdict: Verdict, attempt: &Attempt) -> Verdict {
-    let Verdict::Done(mut done) = verdict else { return verdict };
-    let routes = done.response.header(HEADER).zip(attempt.route.as_deref());
-    // The extracted form of this request can be the whole of another, as when that one has `null` for an absent member.
-    let commands = done.response.header(COMMAND_HEADER).zip(attempt.extracted_fingerprint);
-    let is_other = routes.is_some_and(|(stored, own)| stored != own)
-        || commands.is_some_and(|(stored, extracted)| stored == extracted.to_string());
-    if done.outcome == Outcome::Replayed && is_other {
-        return Verdict::Refused(Reason::FingerprintConflict { state: done.state });
-    }
-    done.response.headers.retain(|(name, _)| !is_private(name));
-    Verdict::Done(done)
-}
-
 #[cfg(test)]
 #[cfg(feature = "axum")]
 mod tests {
@@ -91,7 +70,7 @@ mod tests {
     #[test]
     fn stored_headers_agree_with_the_other_guards() {
         let file = vectors("replays");
-        assert_eq!(json!(crate::idempotency::response::REPLAYED_HEADERS), file["headers"]);
+        assert_eq!(json!(crate::headers::REPLAYED_HEADERS), file["headers"]);
         for case in file["cases"].as_array().unwrap() {
             let response = WriteResponse {
                 headers: from_value(case["headers"].clone()).unwrap(),

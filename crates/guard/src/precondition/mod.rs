@@ -6,7 +6,7 @@ pub(crate) mod etag;
 
 use crate::{
     error::GuardError,
-    refusal::{Reason, Refusal},
+    refusal::{MissingVersion, Reason, Refusal},
 };
 use etag::{EntityTag, Version};
 use ringfence_protocol::{ErrorCode, Problem};
@@ -46,26 +46,6 @@ pub enum Expected {
 pub struct Versions {
     versions: Vec<Version>,
     sent: String,
-}
-
-/// The reason a write has no usable version precondition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum MissingVersion {
-    /// There is no precondition.
-    #[error(
-        "the version is missing: read the resource and send its ETag in `If-Match`, or `If-None-Match: *` to create"
-    )]
-    Missing,
-    /// `If-Match: *` does not specify a version.
-    #[error("`If-Match: *` does not specify a version: read the resource and send its ETag")]
-    AnyVersion,
-    /// `If-None-Match` with entity tags only excludes versions.
-    #[error(
-        "`If-None-Match` with entity tags does not specify an expected version: read the resource \
-         and send its ETag in `If-Match`"
-    )]
-    OnlyExcluded,
 }
 
 /// The result of evaluating a conditional read.

@@ -1,20 +1,22 @@
 //! An in-memory store for tests. It provides no protection across restarts.
-use super::{InProcess, Transaction};
+use super::history;
 use crate::{
-    admission::{Admission, Verdict, check_admission},
+    admission::{
+        Admission, Verdict, check_admission,
+        records::{MAX_CHANGES, Records},
+    },
     effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
     error::GuardError,
     fence::{
         bindings,
         events::learn,
-        high_water_marks::{
-            HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm, observe_grant,
-        },
+        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, observe_grant},
     },
-    history::local::History,
-    history::{ClusterDecision, Reseeded, UndecidedCluster, local},
-    idempotency::{MAX_CHANGES, Record, RecordId, Records, StoredResponse, command::Request},
+    history::{ClusterDecision, History, Reseeded, UndecidedCluster},
+    idempotency::{Record, RecordId, StoredResponse, command::Request},
     precondition::etag::Version,
+    realm::Realm,
+    transaction::{InProcess, Transaction},
 };
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, OperationId, OperationState, ResourceId, Scope,

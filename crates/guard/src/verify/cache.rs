@@ -2,7 +2,7 @@
 //!
 //! A holder sends the same grant until it renews, and verifying a signature costs about 50 times as much as a
 //! lookup.
-use super::VerifiedGrant;
+use super::verified::VerifiedGrant;
 use ringfence_protocol::jws::KeySet;
 use std::{
     collections::HashMap,

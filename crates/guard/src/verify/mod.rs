@@ -1,21 +1,22 @@
 //! Offline verification of the signature, cluster and tenant of grants and approvals.
-pub(crate) mod approval;
 pub(crate) mod cache;
 pub mod keys;
 pub mod online;
+mod verified;
 
 use crate::{
-    fence::high_water_marks::Realm,
+    realm::Realm,
     refusal::{Reason, Refusal, Unauthenticated},
 };
 use cache::GrantCache;
 use keys::Keys;
 use ringfence_protocol::{
-    Fence, Principal, RunId, Tenant,
+    Tenant,
     claims::{APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, StatementPayload},
     jws::JwsError,
 };
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
+pub use verified::{VerifiedApproval, VerifiedGrant};
 
 /// Verifies grants for one cluster and tenant.
 ///
@@ -27,12 +28,6 @@ pub struct Verifier {
     keys: Arc<Keys>,
     known: GrantCache,
 }
-
-/// A grant whose signature, cluster and tenant were checked by a [`Verifier`].
-///
-/// The grant may still be stale or expired. Each write checks that separately.
-#[derive(Clone, PartialEq, Eq)]
-pub struct VerifiedGrant(pub(crate) Arc<GrantPayload>);
 
 impl Verifier {
     /// Creates a verifier for `tenant` that trusts the cluster of `keys`.
@@ -130,65 +125,5 @@ impl Verifier {
             return Ok(());
         };
         Err(Reason::Unauthenticated(why).into())
-    }
-}
-
-/// An approval whose signature, cluster and tenant were checked by a [`Verifier`].
-///
-/// Admission separately checks that it matches the write.
-#[derive(Clone, PartialEq, Eq)]
-pub struct VerifiedApproval {
-    pub(crate) payload: Arc<StatementPayload>,
-    /// The statement as it was sent, for [online verification](online).
-    encoded: Arc<str>,
-}
-
-/// Omits the signed statement, which must not reach a log.
-impl fmt::Debug for VerifiedApproval {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("VerifiedApproval").field(&self.payload).finish()
-    }
-}
-
-impl VerifiedApproval {
-    /// Returns the signed claims.
-    #[must_use]
-    pub fn claims(&self) -> &ApprovalClaims {
-        &self.payload.base
-    }
-}
-
-impl VerifiedGrant {
-    /// Returns the signed claims.
-    #[must_use]
-    pub fn claims(&self) -> &GrantClaims {
-        &self.0.base
-    }
-
-    /// Returns the run that holds the lease.
-    #[must_use]
-    pub fn run(&self) -> RunId {
-        self.0.base.sub
-    }
-
-    /// Returns the principal that created the run.
-    #[must_use]
-    pub fn principal(&self) -> &Principal {
-        &self.0.base.principal
-    }
-
-    /// Returns the lease's fencing token.
-    #[must_use]
-    pub fn fence(&self) -> Fence {
-        self.0.base.fence
-    }
-}
-
-impl fmt::Debug for VerifiedGrant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("VerifiedGrant")
-            .field("lease", &self.0.base.lease)
-            .field("fence", &self.0.base.fence)
-            .finish_non_exhaustive()
     }
 }

@@ -1,5 +1,5 @@
 //! The doctor's checks that nodes, gateways and this machine agree with each other.
-use super::{PROBE_TIMEOUT, assess::Finding};
+use super::assess::{Finding, PROBE_TIMEOUT};
 use crate::{
     http::HealthResponse,
     raft::{HealthProblem, clock_problem},

@@ -5,7 +5,7 @@ use ringfence_protocol::{
     api::{ClusterHealth, NodeHealth, TableUsage},
 };
 use serde::Serialize;
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 const DAY_MS: u64 = 86_400_000;
 const CERTIFICATE_WARNING_DAYS: u64 = 30;
@@ -253,6 +253,8 @@ fn capacity(tables: &[TableUsage]) -> Vec<Finding> {
     }
     tables.iter().filter(|table| percent(table) >= CAPACITY_WARNING_PERCENT).map(problem).collect()
 }
+
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,10 @@
 //! The doctor's checks of the gateway that `exec` would use from here.
 use super::assess::Finding;
 use ringfence_cli::{
-    services::gateway::{pinned, store},
+    services::gateway::pinned,
     shared::{
         connection::ConnectionArgs,
+        gateway_store,
         local::{CLUSTER_FILE, URL_FILE},
     },
 };
@@ -21,7 +22,7 @@ pub(super) async fn findings(target: &ConnectionArgs) -> Vec<Finding> {
     let Some(dir) = target.dir.as_ref().filter(|dir| dir.join(CLUSTER_FILE).exists()) else {
         return Vec::new();
     };
-    let added = || store::nearest_config().filter(|file| file.parent() == dir.parent());
+    let added = || gateway_store::nearest_config().filter(|file| file.parent() == dir.parent());
     let config = read_config(dir.join(GATEWAY_PATH_FILE)).ok().map(PathBuf::from).or_else(added);
 
     let Ok(url) = read_config(dir.join(URL_FILE)) else {
@@ -34,7 +35,8 @@ pub(super) async fn findings(target: &ConnectionArgs) -> Vec<Finding> {
     let mut findings = Vec::from_iter(unreachable(&url, "restart `ringfence up`").await);
     if let Some(file) = config {
         findings.extend(credentials(&file).await);
-        findings.extend(store::secrets_of(&file).iter().filter_map(|secret| outdated_program(secret)));
+        findings
+            .extend(gateway_store::secrets_of(&file).iter().filter_map(|secret| outdated_program(secret)));
     }
     findings
 }
@@ -51,7 +53,7 @@ async fn unreachable(url: &str, next: &str) -> Option<Finding> {
     let address = url.trim().parse::<http::Uri>().ok()?;
     let port = address.port_u16().unwrap_or(if address.scheme_str() == Some("https") { 443 } else { 80 });
     let connect = tokio::net::TcpStream::connect(format!("{}:{port}", address.host()?));
-    let cause = tokio::time::timeout(super::PROBE_TIMEOUT, connect)
+    let cause = tokio::time::timeout(super::assess::PROBE_TIMEOUT, connect)
         .await
         .unwrap_or_else(|late| Err(late.into()))
         .err()?;

@@ -5,19 +5,18 @@ mod configuration;
 mod gateway;
 
 use crate::clock;
-use assess::{Finding, Status};
+use assess::{Finding, PROBE_TIMEOUT, Status};
 use clap::Args;
 use futures_util::future::join_all;
 use ringfence_cli::shared::{
     connection::{self, ConnectionArgs},
-    failure::{Failure, address_advice, certificate_advice},
+    failure::Failure,
+    report::{address_advice, certificate_advice},
     show::{Output, print_result},
 };
 use ringfence_client::{Call, Client, Error};
 use ringfence_protocol::Role;
 use std::{process::ExitCode, time::Duration};
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a node waits for a quorum and for its peers.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than a node caches the cluster's health.

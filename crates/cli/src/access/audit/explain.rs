@@ -3,9 +3,8 @@
 //! The history comes from the audit journal, which outlasts the replicated state. The steps, key and result
 //! come from the state while it retains the operation.
 use super::{
-    HEADER,
     records::{RECEIPT, for_each_record, is_same_command, state_of, step_fingerprint},
-    row,
+    rows::{HEADER, row},
 };
 use crate::shared::{
     failure::Failure,

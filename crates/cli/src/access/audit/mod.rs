@@ -3,6 +3,7 @@ pub(crate) mod changes;
 mod explain;
 mod reconcile;
 pub(crate) mod records;
+mod rows;
 
 use crate::shared::{
     connection::ConnectionArgs,
@@ -12,7 +13,7 @@ use crate::shared::{
     options::Paging,
     output,
     runs::{RunArg, list_of_job},
-    show::{Output, Rows, optional, print_result, show, table, wire_name},
+    show::{Output, print_result, show, table},
 };
 use clap::Subcommand;
 use ringfence_audit::{AuditKey, Trust, Verified, decrypt, verify};
@@ -320,49 +321,4 @@ fn show_records(how: Output, mut items: Vec<AuditRecord>) -> Result<ExitCode, Fa
     items.sort_by_key(|record| record.seq);
     let page = Page { items, next_cursor: None };
     print_result(how, &page, || table(&page)).map(|()| ExitCode::SUCCESS)
-}
-
-/// Column headers for audit records.
-const HEADER: &[&str] =
-    &["SEQ", "AT", "STAGE", "EVENT", "WHO", "RUN", "RESOURCE", "LEASE", "FENCE", "OUTCOME", "JOB", "CHANGES"];
-
-fn row(record: &AuditRecord) -> Vec<String> {
-    vec![
-        record.seq.to_string(),
-        record.at.to_string(),
-        wire_name(&record.stage),
-        record.event.clone(),
-        optional(record.principal.as_ref()),
-        optional(record.run.as_ref()),
-        optional(record.resource.as_ref()),
-        optional(record.lease.as_ref()),
-        optional(record.fence.as_ref()),
-        optional(record.error.as_ref().or(record.to_state.as_ref())),
-        optional(record.job.as_ref()),
-        optional(changes::of_record(record).as_ref()),
-    ]
-}
-
-impl Rows for Page<AuditRecord> {
-    fn header() -> &'static [&'static str] {
-        HEADER
-    }
-
-    fn rows(&self) -> Vec<Vec<String>> {
-        self.items.iter().map(row).collect()
-    }
-
-    fn footer(&self) -> Option<String> {
-        self.next_cursor.as_ref().map(|cursor| format!("more: --cursor {cursor}"))
-    }
-}
-
-impl Rows for AuditHead {
-    fn header() -> &'static [&'static str] {
-        &["SIZE", "GENERATION", "AT", "ROOT"]
-    }
-
-    fn rows(&self) -> Vec<Vec<String>> {
-        vec![vec![self.size.to_string(), self.generation.to_string(), self.at.to_string(), self.root.clone()]]
-    }
 }

@@ -6,7 +6,7 @@ use crate::shared::{
     output,
 };
 use ringfence_client::{Call, Error};
-use ringfence_core::{OperationRequest, PolicyEvaluator, RequestKind};
+use ringfence_core::{OperationRequest, PolicyEvaluator, Refusal, RequestKind};
 use ringfence_gateway::Preset;
 use ringfence_protocol::{
     Role,
@@ -69,7 +69,7 @@ impl PolicyFile {
     /// Fails if a rule is unreachable.
     pub(crate) fn review(&self, known: &Upstreams) -> Result<(), Failure> {
         self.warn(known);
-        PolicyEvaluator(&self.policies).check_reachable(&Policies::default()).map_err(super::refused)
+        PolicyEvaluator(&self.policies).check_reachable(&Policies::default()).map_err(refused)
     }
 
     /// Names a rule by its index, its scope and its line.
@@ -166,4 +166,11 @@ pub(crate) fn add_rules(file: &Path, policy: &str) -> Result<(), Failure> {
         file.display()
     ));
     Ok(())
+}
+
+pub(super) fn refused(refusal: Refusal) -> Failure {
+    Failure::Call(Error::Refused {
+        problem: Box::new(ringfence_messages::problem(refusal)),
+        unanswered: None,
+    })
 }

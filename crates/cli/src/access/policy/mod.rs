@@ -2,24 +2,21 @@
 pub(crate) mod file;
 mod services;
 
-use crate::{
-    agents::op::value,
-    shared::{
-        connection::ConnectionArgs,
-        failure::Failure,
-        input::{
-            document::read_operation,
-            flags::{duration_ms, explained},
-            scope::{entry, note_parents},
-        },
-        output,
-        show::{Output, Rows, columns, optional, print_result, show, wire_name},
+use crate::shared::{
+    connection::ConnectionArgs,
+    failure::Failure,
+    input::{
+        document::read_operation,
+        flags::duration_ms,
+        scope::{entry, note_parents},
+        values::{explained, value},
     },
+    output,
+    show::{Output, Rows, columns, optional, print_result, show, wire_name},
 };
 use clap::{Args, Subcommand};
-use file::PolicyFile;
-use ringfence_client::Error;
-use ringfence_core::{PolicyEvaluator, Refusal, Requirements, Terms};
+use file::{PolicyFile, refused};
+use ringfence_core::{PolicyEvaluator, Requirements, Terms};
 use ringfence_protocol::{
     Action, OperationId, ResourceId, Role,
     api::{
@@ -130,13 +127,6 @@ fn general_scopes(policies: &Policies) -> impl Iterator<Item = &ringfence_protoc
 /// Restores the ETag quotes that a shell strips: `7` becomes `"7"`.
 fn quoted(tag: &str) -> String {
     if tag.contains('"') { tag.to_owned() } else { format!("\"{tag}\"") }
-}
-
-fn refused(refusal: Refusal) -> Failure {
-    Failure::Call(Error::Refused {
-        problem: Box::new(ringfence_messages::problem(refusal)),
-        unanswered: None,
-    })
 }
 
 async fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {

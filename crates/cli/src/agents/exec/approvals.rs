@@ -2,7 +2,10 @@
 //!
 //! A command can perform such an action where neither a guard nor the gateway sees it. So the command itself becomes an
 //! operation for each scope, and the cluster decides on that. The grant shows which actions have such a rule.
-use super::once::{self, CONFLICT, NOT_ALLOWED, Once};
+use super::{
+    args::Once,
+    once::{self, CONFLICT, NOT_ALLOWED},
+};
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Client, Error, LeaseView};
 use ringfence_exec::Gateway;

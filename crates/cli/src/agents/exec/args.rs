@@ -1,5 +1,4 @@
 //! The options of `exec` and `lease exec`, both of which describe a [`Job`].
-use super::once::Once;
 use crate::{
     agents::{shared_run::Agent, terms::Terms},
     shared::{
@@ -10,7 +9,7 @@ use crate::{
 use clap::Args;
 use ringfence_exec::confine::{ConfineOptions, Confinement, Surroundings};
 use ringfence_protocol::{
-    Action, Reason, Role, RunId, Scope, api::WriteSetEntry, idempotency::IdempotencyKey,
+    Action, Reason, ResourceId, Role, RunId, Scope, api::WriteSetEntry, idempotency::IdempotencyKey,
 };
 use std::{
     ffi::OsString,
@@ -110,7 +109,7 @@ impl RetryOptions {
 pub(crate) struct ExecArgs {
     /// Scope that the run may read and write; may be repeated. Those of --scope are included. Default: without
     /// --scope, any.
-    #[arg(long, value_name = "SCOPE", value_parser = crate::shared::input::flags::explained::<Scope>)]
+    #[arg(long, value_name = "SCOPE", value_parser = crate::shared::input::values::explained::<Scope>)]
     allow: Vec<Scope>,
     /// Scope to lease for as long as the command runs; may be repeated. MODE is `exclusive` (default), `shared` or
     /// `optimistic`. ACTIONS is a comma-separated list.
@@ -367,4 +366,14 @@ impl ExecArgs {
             command,
         })
     }
+}
+
+pub(super) struct Once {
+    pub(super) key: IdempotencyKey,
+    pub(super) resource: ResourceId,
+    /// The scope, if it is a subtree, to whose every resource the rules must apply.
+    pub(super) covers: Vec<Scope>,
+    pub(super) action: Action,
+    pub(super) further_actions: Vec<Action>,
+    pub(super) files: Vec<PathBuf>,
 }

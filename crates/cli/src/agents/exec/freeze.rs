@@ -1,5 +1,8 @@
 //! The start of a command during a freeze. No guard sees what the command does, so it must not start.
-use super::{Ready, Session, approvals::Approvals, release_lease};
+use super::{
+    approvals::Approvals,
+    session::{Ready, Session, release_lease},
+};
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Error, LeaseView, Lost};
 use ringfence_protocol::OperationState;

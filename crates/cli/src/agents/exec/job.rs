@@ -1,5 +1,9 @@
 //! `--assignment`: the command as the worker of an assigned job.
-use super::{Session, args::Job, is_still_running, keep_alive, once::CONFLICT};
+use super::{
+    args::Job,
+    once::CONFLICT,
+    session::{Session, is_still_running, keep_alive},
+};
 use crate::shared::{connection::ConnectionArgs, failure::Failure, output, signals::Signals};
 use ringfence_client::{Client, Error, TakenJob, job::describe};
 use ringfence_exec::{process::supervisor::OwnRun, workspace::Workspace};
@@ -21,7 +25,7 @@ pub(super) async fn run(
     mut signals: Signals,
 ) -> Result<ExitCode, Failure> {
     let taken = tokio::select! {
-        signal = signals.next() => return Ok(super::signal_exit_code(signal)),
+        signal = signals.next() => return Ok(crate::shared::signals::signal_exit_code(signal)),
         taken = take(id, job, caller) => taken,
     };
     let taken = match taken {

@@ -5,26 +5,23 @@ mod freeze;
 mod job;
 mod once;
 mod once_keys;
+mod session;
 mod supervision;
 
-use super::{
-    own_run::{self, CommandRun},
-    shared_run::SharedRun,
-    terms::Terms,
-    wait_notice,
-};
+use super::{command_run::CommandRun, own_run, shared_run::SharedRun, terms::Terms, wait_notice};
 use crate::shared::{
     advice::in_own_terms,
     connection::ConnectionArgs,
-    failure::{Failure, RetryMode},
+    failure::Failure,
     input::flags,
     output,
+    report::RetryMode,
     signals::{Signals, signal_exit_code},
 };
 use approvals::Approvals;
 use args::{Job, LeaseExecArgs, Sharing};
 use futures_util::FutureExt;
-use ringfence_client::{Client, Error, HeldLease, Hold, KeepAlive, LeaseView, TakenJob};
+use ringfence_client::{Client, Error, HeldLease, Hold, LeaseView};
 use ringfence_exec::{
     Gateway, Proxy, ProxyOptions,
     confine::Sandbox,
@@ -35,11 +32,12 @@ use ringfence_exec::{
 };
 use ringfence_protocol::{
     ErrorCode, OperationId, OperationState, Role, Scope,
-    api::{AssignedJob, Json, Operation, WriteSetEntry},
+    api::{Json, Operation, WriteSetEntry},
 };
 
+use session::{Ready, Session, is_still_running, keep_alive, release_lease};
 use std::{future::pending, mem, ops::ControlFlow, process::ExitCode, time::Duration};
-use supervision::{Ended, Termination, margin};
+use supervision::{Ended, Termination};
 use tokio::time::sleep;
 
 /// Time for which a signal does not interrupt the creation of the run.
@@ -48,30 +46,6 @@ const RUN_CREATION_GRACE: Duration = Duration::from_secs(1);
 const ADMISSION_INTERVAL: Duration = Duration::from_secs(1);
 /// Default lock delay. It covers the news of a revocation, [`supervisor::GRACE`], and the effect of SIGKILL.
 const LOCK_DELAY_MS: u64 = 2000;
-
-/// A job, and the run in which it executes.
-struct Session<'a> {
-    job: &'a Job,
-    target: &'a ConnectionArgs,
-    /// Has the caller's token. An operation that it claims outlasts a run that was created for the command.
-    caller: &'a Client,
-    /// Has the run's credential, unless the caller named the run with `--run`.
-    holder: &'a Client,
-    credential: Option<&'a str>,
-    /// Set if no other command uses the run meanwhile.
-    own_run: Option<OwnRun>,
-    taken: Option<&'a TakenJob>,
-    /// The assigned job, with the history of its earlier attempts.
-    history: Option<&'a AssignedJob>,
-}
-
-/// Everything that the command had to wait for.
-struct Ready {
-    gateway: Option<Gateway>,
-    /// The operation, and the description with which it was claimed.
-    operation: Option<(Operation, Json)>,
-    lease: Option<HeldLease>,
-}
 
 /// Runs a job, and returns the command's exit code.
 ///
@@ -172,10 +146,6 @@ async fn enter_run(
 
 pub(crate) async fn supervise(args: SuperviseArgs, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
     Ok(supervisor::run(args, || target.client(Role::Orchestrator).ok()).await?)
-}
-
-fn keep_alive(job: &Job) -> KeepAlive {
-    KeepAlive { margin: Some(margin(job.terms.min_lifetime())), ..KeepAlive::default() }
 }
 
 fn hold(job: &Job, pool: &[WriteSetEntry]) -> Result<Hold, Failure> {
@@ -433,17 +403,6 @@ impl Session<'_> {
     }
 }
 
-const fn is_still_running(outcome: &Result<ExitCode, Failure>) -> bool {
-    matches!(outcome, Err(Failure::GoesOn { .. }))
-}
-
-async fn release_lease(lease: HeldLease) {
-    let id = lease.id();
-    if let Err(error) = lease.release().await {
-        output::note(&format!("note: {id} could not be released, and will expire: {error}"));
-    }
-}
-
 /// Writes the grant file, and returns the variables that describe the lease.
 fn lease_variables(
     lease: &LeaseView,
@@ -469,6 +428,7 @@ fn lease_variables(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agents::exec::supervision::margin;
     use clap::{Args as _, FromArgMatches as _};
 
     fn parse(options: &[&str]) -> Job {

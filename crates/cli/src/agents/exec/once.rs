@@ -1,10 +1,13 @@
 //! `--once`: the command as an operation, which is approved before it starts and starts at most once.
-use super::supervision::{Ended, Termination};
+use super::{
+    args::Once,
+    supervision::{Ended, Termination},
+};
 use crate::shared::{failure::Failure, output};
 use ringfence_client::{Client, Error, OperationFilter};
 use ringfence_core::limits::MAX_FURTHER_ACTIONS;
 use ringfence_protocol::{
-    Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Scope,
+    Action, LeaseId, OperationId, OperationState, Reason, Scope,
     api::{
         ApprovalState, CancelReason, CompleteOperation, DoubtOperation, Ending, Json, Operation,
         OperationResult,
@@ -26,16 +29,6 @@ use std::{
 const APPROVAL_POLL: Duration = Duration::from_millis(250);
 pub(super) const CONFLICT: u8 = 3;
 pub(super) const NOT_ALLOWED: u8 = 4;
-
-pub(super) struct Once {
-    pub(super) key: IdempotencyKey,
-    pub(super) resource: ResourceId,
-    /// The scope, if it is a subtree, to whose every resource the rules must apply.
-    pub(super) covers: Vec<Scope>,
-    pub(super) action: Action,
-    pub(super) further_actions: Vec<Action>,
-    pub(super) files: Vec<PathBuf>,
-}
 
 /// Whether an action can only be an operation's own, and not a further one.
 pub(super) fn is_create(action: &Action) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! The cluster binds a key to one operation. If that was canceled without a decision, the key passes to a successor whose
 //! own key derives from it. Every invocation walks the same chain, so the command still runs at most once.
-use super::once::{CONFLICT, Once};
+use super::{args::Once, once::CONFLICT};
 use crate::shared::output;
 use ringfence_client::{Call, Client, Error, OperationFilter};
 use ringfence_protocol::{

@@ -6,7 +6,7 @@
 //!
 //! After a revocation, or if this process is killed, the grace period is at most 500 ms. If this process is
 //! suspended (SIGSTOP), only fencing at the target rejects late writes.
-use super::Job;
+use super::args::Job;
 use crate::shared::{
     failure::Failure,
     output,

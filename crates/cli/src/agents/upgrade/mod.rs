@@ -1,5 +1,7 @@
 //! `ringfence op import`: migrates the intent stores of earlier releases.
+mod files;
 mod import;
+mod row;
 mod stores;
 mod tasks;
 
@@ -9,72 +11,13 @@ use crate::shared::{
     show::{Output, columns, print_result},
 };
 use futures_util::{StreamExt, stream};
-use ringfence_client::{Client, Error, OperationFilter};
-use ringfence_protocol::{api::Operation, idempotency::IdempotencyKey};
-use serde::{Serialize, de::DeserializeOwned};
-use std::{
-    fmt::Display,
-    fs, io,
-    path::{Path, PathBuf},
-    process::ExitCode,
-    time::Duration,
-};
-
-const NOT_IMPORTED: &str = "not_imported";
+use ringfence_client::Client;
+use row::{NOT_IMPORTED, Row};
+use std::{path::Path, process::ExitCode, time::Duration};
 const CONCURRENT_SLOTS: usize = 16;
 /// Long enough for the lease of an interrupted import to expire.
 const LEASE_WAIT: Duration = Duration::from_mins(1);
 const MAX_DURATION: Duration = Duration::from_hours(24);
-
-/// A slot, or a step of a task.
-#[derive(Debug, Serialize)]
-struct Row {
-    slot: String,
-    outcome: String,
-    detail: String,
-}
-
-impl Row {
-    fn new(slot: impl Into<String>, outcome: &str, detail: impl Into<String>) -> Self {
-        Self { slot: slot.into(), outcome: outcome.to_owned(), detail: detail.into() }
-    }
-}
-
-fn is_hex(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-fn unreadable(file: &Path, error: &dyn Display) -> Failure {
-    Failure::Local(format!(
-        "failed to read {}: {error}; restore it, because an import without it can repeat an effect",
-        file.display()
-    ))
-}
-
-fn read<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
-    let bytes = fs::read(file).map_err(|error| unreadable(file, &error))?;
-    serde_json::from_slice(&bytes).map_err(|error| unreadable(file, &error))
-}
-
-/// Returns the entries of a directory by name, or none if it does not exist.
-fn files_in(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let entries = fs::read_dir(directory).and_then(|entries| entries.map(|it| Ok(it?.path())).collect());
-    let mut files: Vec<PathBuf> = match entries {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            Vec::new()
-        }
-        entries => entries.map_err(|error| unreadable(directory, &error))?,
-    };
-    files.sort();
-    Ok(files)
-}
-
-/// Returns the operation that the caller's principal has claimed with a key.
-async fn find(client: &Client, key: &str) -> Result<Option<Operation>, Error> {
-    let Ok(key) = IdempotencyKey::from_text(key) else { return Ok(None) };
-    let filter = OperationFilter { key: Some(key), ..OperationFilter::default() };
-    Ok(client.api().operations(&filter).await?.body.items.pop())
-}
 
 /// Returns the outcome of each slot, and the principal that now owns them.
 async fn import_all(client: &Client, slots: &[stores::Slot]) -> Result<(Vec<Row>, String), Failure> {

@@ -1,7 +1,10 @@
 //! Lists the task in an intent store of the Rust agent, or of `ringfence mcp --intent-store`.
 //!
 //! No client continues such a task, so a person must see which of its steps have taken effect.
-use super::{Row, files_in, find, is_hex, read, unreadable};
+use super::{
+    files::{files_in, is_hex, read, unreadable},
+    row::{Row, find},
+};
 use crate::shared::failure::Failure;
 use ringfence_client::Client;
 use ringfence_protocol::ErrorCode;

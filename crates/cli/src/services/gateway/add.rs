@@ -1,11 +1,13 @@
 //! `ringfence gateway add`
-use super::{
-    address::Address,
-    store::{self, COPIES, KEY_ID, NewEntry, POLICY, SECRET, Store},
-};
+use super::address::Address;
 use crate::{
     access::policy::file::{PolicyFile, reported_upstreams},
-    shared::{connection::ConnectionArgs, failure::Failure, output, prompt, signals, token_access},
+    shared::{
+        connection::ConnectionArgs,
+        failure::Failure,
+        gateway_store::{COPIES, KEY_ID, NewEntry, POLICY, SECRET, Store},
+        output, prompt, signals, token_access,
+    },
 };
 use clap::Args;
 use ringfence_exec::confine::GATEWAY_PATH_FILE;
@@ -37,13 +39,13 @@ const RELOAD_POLL: Duration = Duration::from_millis(100);
   gh auth token | ringfence gateway add github
   ringfence gateway add s3 https://s3.eu-west-1.amazonaws.com --username ACCESS_KEY_ID")]
 pub(super) struct AddArgs {
-    #[arg(help = super::preset_help())]
+    #[arg(help = super::text::preset_help())]
     preset: Preset,
     /// Base URL of the API, or clone URL of a git repository. Default: the `origin` remote, or the hosted service.
     url: Option<String>,
     /// Name of the upstream, and first segment of its resources. Default: one that suits the preset.
     #[arg(long)]
-    name: Option<Name>,
+    pub(crate) name: Option<Name>,
     /// Access key ID for s3, or user for git and terraform. Default: the user in the URL, or `ringfence`.
     #[arg(long)]
     username: Option<String>,
@@ -314,7 +316,7 @@ async fn add(
     let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
     if args.replace {
         store.rewrite(&old, &text).map_err(unwritable)?;
-        return super::print(&format!(
+        return super::text::print(&format!(
             "Replaced the credential of `{name}`. A running gateway loads it within seconds."
         ));
     }
@@ -328,7 +330,7 @@ async fn add(
         install_policy(&entry, dir).await?;
     }
     store.rewrite(&old, &text).map_err(unwritable)?;
-    super::print(&format!(
+    super::text::print(&format!(
         "Added `{name}` to {}. Its secret is in {}.",
         file.display(),
         entry.file(SECRET).display()

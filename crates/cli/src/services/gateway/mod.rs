@@ -5,7 +5,8 @@ mod init;
 pub mod pinned;
 mod remove;
 mod renewable;
-pub mod store;
+pub mod starter_policies;
+mod text;
 mod tools;
 mod working_directory;
 
@@ -24,18 +25,14 @@ use crate::{
 use clap::{Args, Subcommand};
 use http::{HeaderName, HeaderValue};
 use ringfence_client::Error;
-use ringfence_gateway::{Preset, Server, Verdict};
+use ringfence_gateway::{Server, Verdict};
 use ringfence_protocol::{Reason, Role};
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
 };
+use text::print;
 use tokio_util::sync::CancellationToken;
-
-fn preset_help() -> String {
-    let [others @ .., last] = Preset::ALL.map(Preset::name);
-    format!("One of {} and {last}", others.join(", "))
-}
 
 /// Protect HTTP APIs, SSH hosts and MCP servers that cannot embed the guard.
 ///
@@ -141,10 +138,6 @@ pub(crate) async fn run(
         Some(GatewayCommand::Status) => freeze::gateway::status(connection, how).await,
     }
     .map(|()| ExitCode::SUCCESS)
-}
-
-pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    output::line(text).map_err(Failure::of_output)
 }
 
 fn client(connection: &ConnectionArgs) -> Result<ringfence_client::Client, Failure> {

@@ -1,6 +1,5 @@
 //! `ringfence gateway remove`
-use super::store::{self, Store};
-use crate::shared::{failure::Failure, global::Global, output};
+use crate::shared::{failure::Failure, gateway_store::Store, global::Global, output};
 use std::{fs, path::Path};
 use toml_edit::{DocumentMut, Item};
 
@@ -28,7 +27,7 @@ pub(super) fn run(name: &str, path: &Path, is_global: bool) -> Result<(), Failur
     let failed = |error| Failure::local(&format!("failed to remove `{name}` from {}", path.display()), error);
     let had_secret =
         Store::of(path).and_then(|store| store.rewrite(&old, &document.to_string())).map_err(failed)?;
-    super::print(&format!(
+    super::text::print(&format!(
         "Removed `{name}` from {}{}.",
         path.display(),
         if had_secret { ", and deleted its secret" } else { "" }

@@ -1,4 +1,5 @@
 //! Rules for all flags and their environment variables, applied by type so that a new flag cannot miss them.
+use super::values::explained;
 use crate::shared::{advice::Options, output};
 use clap::{
     Arg, Command, FromArgMatches,
@@ -76,10 +77,6 @@ fn adapt(mut arg: Arg) -> Arg {
 fn path(value: &Path) -> std::io::Result<PathBuf> {
     let trimmed = value.to_str().filter(|_| !value.exists()).map_or(value, |text| Path::new(text.trim()));
     ringfence_input::file::resolve(Path::new(""), trimmed)
-}
-
-pub(crate) fn explained<T: FromStr<Err = ResourceError>>(text: &str) -> Result<T, String> {
-    text.trim_end_matches(['\r', '\n']).parse().map_err(|error: ResourceError| error.explain(text))
 }
 
 fn without_mode<T: FromStr<Err = ResourceError>>(text: &str) -> Result<T, String> {

@@ -3,3 +3,4 @@ pub(crate) mod document;
 pub mod flags;
 pub(crate) mod openapi;
 pub(crate) mod scope;
+pub(crate) mod values;

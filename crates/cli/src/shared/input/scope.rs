@@ -1,7 +1,7 @@
 //! Write set entries on the command line: `SCOPE[:MODE][=ACTIONS]`.
 //!
 //! `:` is also valid in an ID, so a misspelled mode would lease a different resource. It is rejected instead.
-use super::flags::explained;
+use super::values::explained;
 use crate::shared::output;
 use ringfence_protocol::{
     Action, Mode, Scope,

@@ -1,8 +1,7 @@
 //! Scenario 2: two commands under `exec` collide on the sample store, and `run undo` reverts the one that wrote.
 use super::{
-    Verdict,
-    context::{Actor, DemoContext},
-    testbed::executable,
+    context::{Actor, DemoContext, executable},
+    verdict::Verdict,
     wire::{Request, print_line},
 };
 use crate::shared::{failure::Failure, local::write_private};

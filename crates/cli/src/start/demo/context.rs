@@ -1,8 +1,5 @@
 //! State shared by the scenarios: runs, their leases, and the notification policy that they update.
-use super::{
-    testbed::executable,
-    wire::{Request, Response, print_detail},
-};
+use super::wire::{Request, Response, print_detail};
 use crate::shared::{
     failure::Failure,
     local::{ClusterFile, LocalNode},
@@ -171,4 +168,9 @@ pub(super) fn expect(response: Response, status: u16, what: &str) -> Result<Resp
             response.text("detail")
         )))
     }
+}
+
+pub(super) fn executable() -> Result<PathBuf, Failure> {
+    std::env::current_exe()
+        .map_err(|error| Failure::local("failed to locate the ringfence executable", error))
 }

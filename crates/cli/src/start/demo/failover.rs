@@ -1,7 +1,7 @@
 //! Scenario 3: the leader is killed while a lease is held.
 use super::{
-    Verdict,
     context::{Actor, DemoContext, GrantedLease, expect},
+    verdict::Verdict,
     wire::{Request, print_line},
 };
 use crate::shared::failure::Failure;

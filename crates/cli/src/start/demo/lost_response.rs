@@ -1,7 +1,7 @@
 //! Scenario 4: the response to an acquire request is lost, and the client retries.
 use super::{
-    Verdict,
     context::{Actor, DemoContext, GrantedLease, expect},
+    verdict::Verdict,
     wire::print_line,
 };
 use crate::shared::failure::Failure;

@@ -2,6 +2,7 @@
 //!
 //! The demo waits for observed states instead of fixed delays. It stops every process that it started, unless
 //! `--keep` is set.
+pub(crate) mod args;
 mod collision;
 mod context;
 mod failover;
@@ -11,44 +12,23 @@ mod refund;
 mod takeover;
 pub(crate) mod target;
 mod testbed;
+mod verdict;
 mod wire;
 mod worker;
 
 use crate::shared::{connection::ConnectionArgs, failure::Failure};
+use args::DemoArgs;
 use clap::{Args, Subcommand};
 use context::DemoContext;
 use ringfence_protocol::RunId;
-use std::{path::PathBuf, process::ExitCode};
+use std::process::ExitCode;
 use testbed::Testbed;
+use verdict::Verdict;
 use wire::print_line;
 
 const INTRODUCTION: &str = "
 A and B are agents. A lease reserves a resource for a limited time, and each has a higher fencing token (fence)
 than the last. An arrow shows the HTTP status of a request.";
-
-/// Demonstrate a takeover, a collision and its undo, a leader failure, a lost response and an approval.
-///
-/// Starts a local cluster, a guarded service and a gateway, prints each step with its result, and ends with one
-/// verdict per scenario. Exits with 0 only if all scenarios pass.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  ringfence demo
-  ringfence demo --verbose  # also print the requests and responses
-  ringfence demo --keep     # leave the cluster and the target running")]
-pub(crate) struct DemoArgs {
-    /// Also print each HTTP request and response, and the checks behind each verdict.
-    #[arg(long, short)]
-    verbose: bool,
-    /// Leave the cluster, the target and some agents running, and print a link to the console.
-    #[arg(long)]
-    keep: bool,
-    /// Directory for data and logs. Default: a temporary directory.
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Executable with the options and API of `examples/notification-policy`. Default: a built-in target.
-    #[arg(long)]
-    target_bin: Option<PathBuf>,
-}
 
 /// Run one of the demo's agents as a separate process.
 #[derive(Debug, Args)]
@@ -76,43 +56,6 @@ enum Agent {
         /// Text to write. Default: read the note.
         text: Option<String>,
     },
-}
-
-/// The result of a scenario.
-#[derive(Debug)]
-struct Verdict {
-    scenario: &'static str,
-    seen: Vec<String>,
-    wrong: Vec<String>,
-}
-
-impl Verdict {
-    const fn new(scenario: &'static str) -> Self {
-        Self { scenario, seen: Vec::new(), wrong: Vec::new() }
-    }
-
-    /// Records an observation and whether it was expected.
-    fn expect(&mut self, is_expected: bool, what: String) {
-        if is_expected { self.seen.push(what) } else { self.wrong.push(what) }
-    }
-
-    fn failed(scenario: &'static str, failure: &Failure) -> Self {
-        Self { scenario, seen: Vec::new(), wrong: vec![failure.to_string()] }
-    }
-
-    fn passed(&self) -> bool {
-        self.wrong.is_empty() && !self.seen.is_empty()
-    }
-
-    fn line(&self, number: usize) -> String {
-        if self.passed() && !wire::is_verbose() {
-            format!("PASS  {number} {}", self.scenario)
-        } else if self.passed() {
-            format!("PASS  {number} {}: {}", self.scenario, self.seen.join("; "))
-        } else {
-            format!("FAIL  {number} {}: unexpected: {}", self.scenario, self.wrong.join("; "))
-        }
-    }
 }
 
 /// Runs all scenarios.

@@ -1,7 +1,7 @@
 //! Scenario 5: an API without the guard is behind the gateway, and a write to it needs an approval.
 use super::{
-    Verdict,
     context::{DemoContext, expect, fresh_key},
+    verdict::Verdict,
     wire::{Request, print_line},
 };
 use crate::shared::{

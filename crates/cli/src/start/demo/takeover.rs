@@ -1,7 +1,7 @@
 //! Scenario 1: a job's worker is paused in the middle of a write, another takes over, and the first resumes.
 use super::{
-    Verdict,
     context::{DemoContext, GrantedLease, LONG_TTL_MS, POLICY, expect, write},
+    verdict::Verdict,
     wire::{Request, is_verbose, print_line},
     worker::{self, CHANNELS, CONTROL_PREFIX},
 };

@@ -1,6 +1,7 @@
 //! Starts and stops the demo's processes: a local cluster and the target.
 use super::{
-    DemoArgs,
+    args::DemoArgs,
+    context::executable,
     wire::{print_detail, print_line},
 };
 use crate::{
@@ -181,11 +182,6 @@ impl Testbed {
             policy_id = super::context::POLICY,
         ))
     }
-}
-
-pub(super) fn executable() -> Result<PathBuf, Failure> {
-    std::env::current_exe()
-        .map_err(|error| Failure::local("failed to locate the ringfence executable", error))
 }
 
 /// Starts a process, waits for a line with the prefix `ready`, and returns the rest of that line.

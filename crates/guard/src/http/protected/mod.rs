@@ -1,9 +1,12 @@
 //! The layer for an application whose routes people and agents share.
 #[cfg(feature = "sqlx")]
+pub(super) mod classify;
+#[cfg(feature = "sqlx")]
 pub(super) mod operations;
 
 use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes, caching,
+    caller::{AgentFunction, BoxFuture, LAYER_ORDER, UnknownCaller},
     headers::read_positions,
     lookup::{Account, RefusedRoute},
     read_position::{ReadPosition, Shown, add_version},
@@ -18,14 +21,13 @@ use axum_core::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use http::{HeaderMap, Method, StatusCode, header::UPGRADE, request::Parts};
+use http::{Method, StatusCode, header::UPGRADE, request::Parts};
 use ringfence_protocol::{
     Action, ErrorCode, GRANT_HEADER, PREVIEW_HEADER, Problem, ResourceId, WANT_READ_POSITION_HEADER,
     api::Lookup,
 };
 use std::{
     fmt, mem,
-    pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -33,39 +35,6 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 const DISCOVERY_PATH: &str = "/.well-known/ringfence-guard";
-
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-type AgentFunction = dyn Fn(Parts) -> BoxFuture<Result<Option<String>, Response>> + Send + Sync;
-
-const LAYER_ORDER: &str = "if a middleware logs callers in, the service must add it with `Router::layer` after `ProtectLayer`, so that it runs first";
-
-/// A caller of a declared route whom the function `agent` has not recognized.
-#[derive(Clone)]
-pub(super) struct UnknownCaller {
-    agent: Arc<AgentFunction>,
-    /// The request's headers and number of extensions at that time.
-    seen: (HeaderMap, usize),
-}
-
-impl UnknownCaller {
-    /// Asks again if a later middleware has added to the request, because that can be the login.
-    pub(super) async fn require_person(&self, head: &Parts) -> Result<(), Rejection> {
-        // The layer has since added the `Caller`.
-        let is_unchanged = head.headers == self.seen.0 && head.extensions.len() == self.seen.1 + 1;
-        if is_unchanged || !matches!((self.agent)(head.clone()).await, Ok(Some(_))) {
-            return Ok(());
-        }
-        let detail =
-            format!("the guard ran before the login of this agent, and nothing was written; {LAYER_ORDER}");
-        Err(Problem::new(ErrorCode::Forbidden, detail).into())
-    }
-}
-
-impl fmt::Debug for UnknownCaller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("UnknownCaller")
-    }
-}
 
 /// Guards the writes of agents to protected tables, and leaves those of people as they are.
 ///
@@ -76,10 +45,10 @@ impl fmt::Debug for UnknownCaller {
 pub struct ProtectLayer {
     guard: StartingGuard,
     routes: Routes,
-    agent: Arc<AgentFunction>,
+    pub(super) agent: Arc<AgentFunction>,
     unguarded: Arc<Vec<(Method, &'static str)>>,
     #[cfg(feature = "sqlx")]
-    endpoints: Arc<[(String, operations::Classify)]>,
+    endpoints: Arc<[(String, classify::Classify)]>,
     uses_positions: bool,
 }
 

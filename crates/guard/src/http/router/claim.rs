@@ -1,48 +1,25 @@
 //! The claim of an effect route. `schema/api/effects.sql` explains its two transactions.
 use super::{
-    EffectClaim,
-    effect::StoredPlan,
-    execution::{Execution, Steps, detached},
-    person::{PersonalClaim, PersonalRequest},
-    tx::{OpenTransaction, PgTransaction},
+    effect::{EffectClaim, StoredPlan},
+    execution::{Continuation, EffectRoute, Execution, detached},
+    tx::{OpenTransaction, PgTransaction, failure},
 };
 use crate::{
-    Attempt, Claim, Claimed, ExternalEffect, Guard, GuardError, Stage, Write,
+    Attempt, Claim, Claimed, ExternalEffect, Guard, Stage, Write,
     effects::receipt::Receipt,
     http::writer::{Open, reject},
     idempotency::RecordId,
 };
 use axum_core::response::{IntoResponse, Response};
 use ringfence_protocol::OperationState;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sqlx::{PgPool, query, query_scalar, types::Json};
-use std::sync::Arc;
+use sqlx::{query, query_scalar, types::Json};
 use tokio::time::Instant;
 
 /// The lock keeps the record from being resolved before it is claimed again.
 const FIND: &str = "SELECT nullif(record->'continuation', 'null')
     FROM jsonb_array_elements(ringfence.find_operations($1, $2, $3, $4, with_adopted => false, for_update => true)) AS record
     WHERE record->>'state' IN ('running', 'unknown')";
-
-/// The part of `operations.continuation` that the guard needs in order to finish without the handler.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Continuation {
-    pub(super) plan: String,
-    /// The response's `Ringfence-Read-Position`.
-    pub(super) position: Option<String>,
-}
-
-/// An effect route, for one request.
-#[derive(Clone)]
-pub(super) struct EffectRoute {
-    pub(super) steps: Arc<dyn Steps>,
-    pub(super) pool: PgPool,
-    pub(super) resource: String,
-    pub(super) request: Arc<PersonalRequest>,
-    /// Set once a person has been admitted.
-    pub(super) person: Option<PersonalClaim>,
-}
 
 impl EffectRoute {
     /// Makes a person's effect conflict with the reads of agents, wait for their effects, and run once for its keys.
@@ -163,8 +140,4 @@ impl EffectRoute {
     fn deadline_ms(&self) -> u64 {
         u64::try_from(self.steps.deadline().as_millis()).expect("`GuardedRouter::effect` limits the deadline")
     }
-}
-
-pub(super) fn failure(error: sqlx::Error) -> Response {
-    reject(GuardError::<sqlx::Error>::from(error))
 }

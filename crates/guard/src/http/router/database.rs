@@ -1,9 +1,8 @@
 //! The source of the handlers' transactions.
 use super::{
-    claim::{self, EffectRoute},
     effect::StoredPlan,
     endpoint::{Failed, with_true_status},
-    execution::Steps,
+    execution::{EffectRoute, Steps},
     outbox,
     paths::segments,
     person::PersonalRequest,
@@ -88,7 +87,7 @@ impl Database {
             self.require_protected().await.map_err(IntoResponse::into_response)?;
         }
         let mut agent = writer.into_attempt(&command).map_err(IntoResponse::into_response)?;
-        let mut transaction = self.shared.pool.begin().await.map_err(claim::failure)?;
+        let mut transaction = self.shared.pool.begin().await.map_err(super::tx::failure)?;
 
         match (&mut self.effect, &mut agent) {
             (None, _) => {}
@@ -134,7 +133,7 @@ impl Database {
                 Open::Unchecked(_) => ringfence_client::fresh_key().as_str().to_owned(),
             };
             if let Err(error) = outbox::insert(open.connection(), &key_prefix, messages).await {
-                result = Err(claim::failure(error));
+                result = Err(super::tx::failure(error));
             }
         }
 

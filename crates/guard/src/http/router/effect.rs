@@ -1,5 +1,5 @@
 //! The steps of an effect route that follow its handler.
-use super::Tx;
+use super::tx::Tx;
 use crate::http::{Rejection, response::internal};
 use axum::BoxError;
 use axum_core::response::{IntoResponse, Response};

@@ -1,7 +1,7 @@
 //! A path whose operation is in the request, as with GraphQL or JSON-RPC.
 use crate::http::{
     Route,
-    protected::operations::{Classify, Operation},
+    protected::classify::{Classify, Operation},
     writer::{buffer, reject},
 };
 use axum_core::response::Response;

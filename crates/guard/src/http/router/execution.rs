@@ -1,8 +1,8 @@
 //! An effect after its claim: the lookup, the call and the recording of the outcome.
 use super::{
-    Effect, EffectClaim,
-    claim::{Continuation, EffectRoute},
+    effect::{Effect, EffectClaim},
     outbox,
+    person::{PersonalClaim, PersonalRequest},
     tx::{Loan, OpenTransaction, PgTransaction},
 };
 use crate::{
@@ -17,8 +17,9 @@ use crate::{
 use axum::BoxError;
 use axum_core::response::{IntoResponse, Response};
 use ringfence_protocol::{ErrorCode, OperationState, Problem, READ_POSITION_HEADER, problem::Applied};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sqlx::{query, query_scalar};
+use sqlx::{PgPool, query, query_scalar};
 use std::{pin::Pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
@@ -230,4 +231,23 @@ pub(super) async fn detached(is_agent: bool, effect: BoxFuture<'static, Response
         Ok::<_, Rejection>(if is_agent { agent_mark::marked(effect).await } else { effect.await })
     };
     run_detached(task.in_current_span()).await.unwrap_or_else(reject)
+}
+
+/// The part of `operations.continuation` that the guard needs in order to finish without the handler.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Continuation {
+    pub(super) plan: String,
+    /// The response's `Ringfence-Read-Position`.
+    pub(super) position: Option<String>,
+}
+
+/// An effect route, for one request.
+#[derive(Clone)]
+pub(super) struct EffectRoute {
+    pub(super) steps: Arc<dyn Steps>,
+    pub(super) pool: PgPool,
+    pub(super) resource: String,
+    pub(super) request: Arc<PersonalRequest>,
+    /// Set once a person has been admitted.
+    pub(super) person: Option<PersonalClaim>,
 }

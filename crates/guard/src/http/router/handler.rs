@@ -1,5 +1,5 @@
 //! The handlers that can be opened to agents.
-use super::{Input, Tx, database::Database, sent};
+use super::{database::Database, input::Input, sent, tx::Tx};
 use crate::http::{Rejection, Writer, response::internal, writer::Sent};
 use axum_core::{
     extract::{FromRequest, FromRequestParts, Request},

@@ -1,11 +1,10 @@
 //! A person's request to an effect route. `schema/api/effects.sql` explains its record.
-use super::{claim::failure, tx::PgTransaction};
+use super::tx::{PgTransaction, failure};
 use crate::{
     Done, Guard, Outcome, Realm, RecordId, RetentionConfig, WriteResponse,
     cluster::StartingGuard,
-    effects::external::stable_key,
     http::{Route, declarations::named_input, response::internal, writer::reject},
-    idempotency::command::encode_business_key,
+    idempotency::{command::encode_business_key, stable_key},
 };
 use axum_core::response::{IntoResponse, Response};
 use base64::{Engine, engine::general_purpose::STANDARD};

@@ -7,8 +7,7 @@ use crate::{
         secret::{digest_of, digest_of_value},
         writer::Sent,
     },
-    idempotency::credentials::CredentialTest,
-    upgrade,
+    idempotency::{credentials::CredentialTest, upgrade},
 };
 use http::{HeaderMap, header::CONTENT_TYPE};
 use ringfence_protocol::{

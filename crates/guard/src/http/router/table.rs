@@ -1,6 +1,6 @@
 //! The routes that a `GuardedRouter` will declare to the guard.
 use super::paths::{self, Row};
-use crate::http::{Route, protected::operations::Classify};
+use crate::http::{Route, protected::classify::Classify};
 use http::Method;
 use ringfence_protocol::Action;
 

@@ -1,6 +1,10 @@
 //! A write handler's transaction.
 use super::outbox::Posted;
-use crate::http::writer::Open;
+use crate::{
+    GuardError,
+    http::writer::{Open, reject},
+};
+use axum_core::response::Response;
 use sqlx::{PgConnection, Postgres, Transaction};
 use std::{
     fmt,
@@ -101,4 +105,8 @@ impl Loan {
         let Lent { open, messages } = Arc::into_inner(self.0)?.into_inner();
         Some((open, messages))
     }
+}
+
+pub(super) fn failure(error: sqlx::Error) -> Response {
+    reject(GuardError::<sqlx::Error>::from(error))
 }

@@ -1,7 +1,7 @@
 //! Encodes the arguments and decodes the results of the functions in `schema/api/` that begin and end a write.
 use super::{
     rows,
-    statement::{Statement, Value},
+    statement::{MAX_DURATION_MS, Statement, Value},
 };
 use crate::{
     admission::{Admission, Effect, Verdict},
@@ -14,15 +14,11 @@ use crate::{
     },
     precondition::{Expected, etag::Version},
     refusal::{Reason, StaleCause},
-    store::calls::{FailedWrite, FinishedWrite},
-    verify::approval,
+    transaction::calls::{FailedWrite, FinishedWrite},
 };
 use ringfence_protocol::{Fence, LeaseId, Mode, OperationId, OperationState, Scope, id::ClusterId};
 use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::{Value as Json, json};
-
-/// Maximum duration: thousands of years, yet small enough to add to a timestamp without overflowing `bigint`.
-pub(super) const MAX_DURATION_MS: u64 = 1 << 50;
 
 /// Admits a write, and prepares the transaction for its handler. The first item of the result is that of `begin_write`.
 ///

@@ -1,22 +1,21 @@
 //! Prepared statements for guarded writes.
-use super::{message, statement::Statement, tokio::Transaction};
+use super::{
+    message,
+    statement::Statement,
+    tokio::{Prepared, Transaction},
+};
 use crate::{
     error::GuardError,
-    guard::{Admitted, Guard},
+    guard::Guard,
     idempotency::{
         attempt::Attempt,
         response::{Done, WriteResponse},
     },
     precondition::Expected,
+    write::Admitted,
 };
 use futures_util::future::try_join;
 use tokio_postgres::{Client, Error, Row, types::ToSql};
-
-/// The guard's statements, prepared on one connection. Keep this value for the lifetime of that connection.
-///
-/// Behind a transaction-mode pooler, use [`begin`](super::begin), which needs no prepared statements.
-#[derive(Debug, Clone)]
-pub struct Prepared([(&'static str, tokio_postgres::Statement); 2]);
 
 /// The prepared statements and parameters for a single-row update.
 #[derive(Debug, Clone, Copy)]

@@ -1,18 +1,16 @@
 //! Queries and row decoding for everything other than a write.
-use super::{
-    message::MAX_DURATION_MS,
-    statement::{Statement, Value},
-};
+use super::statement::{MAX_DURATION_MS, Statement, Value};
 use crate::{
     effects::outbox::{OutboxMessage, PendingMessage, Sender},
-    fence::high_water_marks::{ModeMarks, Realm},
+    fence::high_water_marks::ModeMarks,
     idempotency::{
         Holder, Record, RecordId, StoredResponse,
         command::Request,
         response::{Outcome, WriteResponse},
     },
     precondition::etag::Version,
-    store::calls::{ClaimedMessages, LookupRequest, MessageRequest, ReadRequest},
+    realm::Realm,
+    transaction::calls::{ClaimedMessages, LookupRequest, MessageRequest, ReadRequest},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ringfence_protocol::{

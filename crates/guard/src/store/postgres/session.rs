@@ -7,12 +7,13 @@ use crate::{
     admission::{Admission, Effect, Verdict},
     effects::outbox::{OutboxMessage, PendingMessage},
     error::GuardError,
-    fence::high_water_marks::{ModeMarks, Realm},
+    fence::high_water_marks::ModeMarks,
+    headers::KEPT_HEADERS,
     history::{ClusterDecision, Reseeded, UndecidedCluster},
-    idempotency::response::KEPT_HEADERS,
     idempotency::{Record, RecordId},
     protection::CheckedRows,
-    store::{
+    realm::Realm,
+    transaction::{
         Transaction,
         calls::{
             BegunRead, ClaimedMessages, EndedMessages, FailedWrite, FinishedWrite, LookupRequest,

@@ -28,7 +28,10 @@
 //! }
 //! ```
 use super::{
-    MigrateError, agent_mark, apply_migrations, is_busy, is_commit_uncertain, only_one, protection,
+    agent_mark,
+    driver::{is_busy, is_commit_uncertain, only_one},
+    migrate::{MigrateError, apply_migrations},
+    protection,
     session::Session,
     statement::{Statement, Value},
     statement_log,
@@ -36,7 +39,7 @@ use super::{
 use crate::{
     error::GuardError,
     precondition::{Expected, etag::Version},
-    store::calls::WriteError,
+    transaction::calls::WriteError,
     write::Write,
 };
 use serde_json::Value as Json;
@@ -279,6 +282,6 @@ impl Encode<'_, Postgres> for Version {
 
 impl Decode<'_, Postgres> for Version {
     fn decode(value: PgValueRef<'_>) -> Result<Self, BoxDynError> {
-        Ok(super::version(<i64 as Decode<Postgres>>::decode(value)?)?)
+        Ok(super::driver::version(<i64 as Decode<Postgres>>::decode(value)?)?)
     }
 }

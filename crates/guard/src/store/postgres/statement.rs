@@ -74,3 +74,6 @@ impl Value {
         Self::Bigint(Some(i64::try_from(value).unwrap_or(i64::MAX)))
     }
 }
+
+/// Maximum duration: thousands of years, yet small enough to add to a timestamp without overflowing `bigint`.
+pub(super) const MAX_DURATION_MS: u64 = 1 << 50;

@@ -1,12 +1,12 @@
 //! The `tokio-postgres` driver, with statement pipelining.
 use super::{
-    MigrateError, apply_migrations, is_busy, is_commit_uncertain,
-    prepared::Prepared,
+    driver::{is_busy, is_commit_uncertain},
+    migrate::{MigrateError, apply_migrations},
     protection,
     session::Session,
     statement::{Statement, Value},
 };
-use crate::{error::GuardError, store::calls::WriteError, verify::VerifiedGrant};
+use crate::{error::GuardError, transaction::calls::WriteError, verify::VerifiedGrant};
 use futures_util::future::join_all;
 use serde_json::Value as Json;
 use std::{
@@ -180,7 +180,7 @@ impl<'c> Transaction<'c> {
     }
 
     async fn raise_marks(&mut self, grant: &VerifiedGrant) -> Result<(), GuardError<Error>> {
-        crate::store::Transaction::observe(self, grant.claims()).await?;
+        crate::transaction::Transaction::observe(self, grant.claims()).await?;
         self.execute_all(Vec::new(), true).await.map(drop).map_err(|failure| failure.error)
     }
 }
@@ -262,3 +262,9 @@ impl Drop for Transaction<'_> {
         }
     }
 }
+
+/// The guard's statements, prepared on one connection. Keep this value for the lifetime of that connection.
+///
+/// Behind a transaction-mode pooler, use [`begin`](super::begin), which needs no prepared statements.
+#[derive(Debug, Clone)]
+pub struct Prepared([(&'static str, tokio_postgres::Statement); 2]);

@@ -1,5 +1,5 @@
 //! Conditional updates that check the version in the statement's predicate.
-use super::{only_one, tokio::Connected};
+use super::{driver::only_one, tokio::Connected};
 use crate::{
     error::GuardError,
     precondition::{Expected, etag::Version},
@@ -76,7 +76,7 @@ impl ToSql for Version {
 
 impl<'a> FromSql<'a> for Version {
     fn from_sql(ty: &Type, raw: &'a [u8]) -> Result<Self, Box<dyn StdError + Sync + Send>> {
-        Ok(super::version(i64::from_sql(ty, raw)?)?)
+        Ok(super::driver::version(i64::from_sql(ty, raw)?)?)
     }
 
     accepts!(INT8);

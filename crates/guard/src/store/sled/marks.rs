@@ -1,8 +1,11 @@
 //! High-water marks in sled.
 use super::rows::{Rows, key, realm_key};
-use crate::fence::{
-    bindings,
-    high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm},
+use crate::{
+    fence::{
+        bindings,
+        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks},
+    },
+    realm::Realm,
 };
 use ringfence_protocol::{ApprovalId, Fence, LeaseId, Scope, claims::GrantClaims, id::ClusterId};
 

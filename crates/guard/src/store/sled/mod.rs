@@ -15,19 +15,20 @@ mod trees;
 
 pub use trees::Trees;
 
-use super::InProcess;
 use crate::{
-    admission::{Admission, Effect, Verdict, check_admission},
+    admission::{Admission, Effect, Verdict, check_admission, records::Records},
     effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, Sender},
     error::GuardError,
     fence::{
         events::learn,
-        high_water_marks::{HighWaterMarks, ModeMarks, Realm, observe_grant},
+        high_water_marks::{HighWaterMarks, ModeMarks, observe_grant},
     },
     guard::Guard,
-    history::{ClusterDecision, Reseeded, UndecidedCluster, local},
-    idempotency::{Record, RecordId, Records},
+    history::{ClusterDecision, Reseeded, UndecidedCluster},
+    idempotency::{Record, RecordId},
     precondition::{Expected, etag::Version},
+    realm::Realm,
+    transaction::InProcess,
     write::Write,
 };
 use ringfence_protocol::{
@@ -149,7 +150,7 @@ impl Write<Transaction<'_>> {
 
 impl InProcess for Transaction<'_> {}
 
-impl super::Transaction for Transaction<'_> {
+impl crate::transaction::Transaction for Transaction<'_> {
     type Error = sled::Error;
     type Target = Trees;
 

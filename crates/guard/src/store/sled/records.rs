@@ -1,14 +1,15 @@
 //! Operation records in sled, and their indexes. Every record has finished, because the store rejects external effects.
 use super::rows::{Rows, ordered, realm_key};
 use crate::{
-    fence::high_water_marks::Realm,
-    history::local::History,
+    admission::records::{MAX_CHANGES, Records},
+    history::History,
     idempotency::{
-        Holder, MAX_CHANGES, Record, RecordId, Records, StoredResponse,
+        Holder, Record, RecordId, StoredResponse,
         command::Request,
         response::{Outcome, WriteResponse},
     },
     precondition::etag::Version,
+    realm::Realm,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ringfence_protocol::{

@@ -1,6 +1,6 @@
 //! The guard's tree. A key is a table name and text fields, each followed by NUL. A value is JSON.
-use super::Trees;
-use crate::fence::high_water_marks::Realm;
+use super::trees::Trees;
+use crate::realm::Realm;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Display, io};
 

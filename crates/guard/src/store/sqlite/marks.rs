@@ -1,8 +1,11 @@
 //! SQLite queries for high-water marks.
 use super::rows::{Rows, corrupt_column, fence, number, time};
-use crate::fence::{
-    bindings,
-    high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm},
+use crate::{
+    fence::{
+        bindings,
+        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks},
+    },
+    realm::Realm,
 };
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Mode, Scope,

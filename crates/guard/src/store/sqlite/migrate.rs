@@ -1,5 +1,5 @@
 //! Migrations for the guard's SQLite tables.
-use crate::store::Transaction as _;
+use crate::transaction::Transaction as _;
 use rusqlite::Connection;
 use std::{path::Path, time::Duration};
 
@@ -64,7 +64,7 @@ pub fn migrate(connection: &mut Connection) -> Result<(), MigrateError> {
     if version(connection)? == MAX_SCHEMA_VERSION && last_step(connection)? as usize >= STEPS.len() {
         return Ok(());
     }
-    let transaction = super::begin(connection)?;
+    let transaction = super::transaction::begin(connection)?;
     let database = transaction.target();
     // Recheck under the lock: another process may have migrated first.
     let found = version(database)?;
@@ -77,7 +77,7 @@ pub fn migrate(connection: &mut Connection) -> Result<(), MigrateError> {
             database.execute_batch(step)?;
         }
     }
-    super::run(database, "COMMIT")?;
+    super::transaction::run(database, "COMMIT")?;
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 use super::rows::corrupt_column;
 use crate::{
     effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, Sender},
-    fence::high_water_marks::Realm,
+    realm::Realm,
 };
 use ringfence_protocol::Principal;
 use rusqlite::{Connection, Row};

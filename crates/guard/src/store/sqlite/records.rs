@@ -1,14 +1,15 @@
 //! SQLite queries for operation records.
 use super::rows::{Rows, corrupt_column, fence, number, time};
 use crate::{
-    fence::high_water_marks::Realm,
-    history::local::History,
+    admission::records::{MAX_CHANGES, Records},
+    history::History,
     idempotency::{
-        Holder, MAX_CHANGES, Record, RecordId, Records, StoredResponse,
+        Holder, Record, RecordId, StoredResponse,
         command::Request,
         response::{Outcome, WriteResponse},
     },
     precondition::etag::Version,
+    realm::Realm,
 };
 use ringfence_protocol::{OperationId, OperationState, ResourceId, id::ClusterId};
 use rusqlite::{OptionalExtension, Row, named_params, params_from_iter};

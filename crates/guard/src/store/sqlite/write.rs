@@ -1,5 +1,5 @@
 //! Conditional updates that check the version in the statement's predicate.
-use super::Transaction;
+use super::transaction::Transaction;
 use crate::{
     error::GuardError,
     precondition::{Expected, etag::Version},

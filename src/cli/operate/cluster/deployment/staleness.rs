@@ -66,7 +66,7 @@ impl Probe<'_> {
         else {
             return None;
         };
-        ringfence_cli::shared::failure::certificate_advice(&last).map(|_| stale)
+        ringfence_cli::shared::report::certificate_advice(&last).map(|_| stale)
     }
 }
 
