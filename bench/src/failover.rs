@@ -15,8 +15,8 @@ pub(crate) const CLIENTS: usize = 16;
 const WARM_UP: Duration = Duration::from_millis(700);
 /// Maximum time for all clients to recover.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
-/// Timeout of one attempt. A failed attempt is retried after `RETRY_DELAY`.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of one request. A failed one is retried after `RETRY_DELAY`.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Kills the leader under load, measures the outage and restarts the node. Returns `None` if the system
@@ -55,7 +55,7 @@ async fn first_success_after_kill(
 ) -> Result<Instant> {
     loop {
         let begun = Instant::now();
-        match tokio::time::timeout(ATTEMPT_TIMEOUT, client.step()).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, client.step()).await {
             Ok(Ok(_)) if killed.borrow().is_some_and(|killed| begun >= killed) => return Ok(Instant::now()),
             Ok(Ok(_)) => {}
             Ok(Err(_)) | Err(_) => {

@@ -11,11 +11,11 @@ use std::{fs, time::Instant};
 
 /// The message logged by a node that has an injected bug.
 const INJECTED_BUG_MESSAGE: &str = "injected bug enabled";
-/// Fixed seed of the first attempt.
+/// Fixed seed of the first try.
 const SEED: u64 = 7;
-/// Maximum attempts per bug, with consecutive seeds. Some bugs trigger only intermittently on a busy machine,
+/// Maximum tries per bug, with consecutive seeds. Some bugs trigger only intermittently on a busy machine,
 /// so one miss does not imply a faulty checker.
-const MAX_ATTEMPTS: u64 = 4;
+const MAX_TRIES: u64 = 4;
 
 /// An injected bug and the test run that detects it.
 #[derive(Debug, Clone, Copy)]
@@ -45,7 +45,7 @@ const BUG_CASES: [BugCase; 12] = [
     bug_case(Bug::QueueOvertaking.name(), &[Fault::LostResponses], 8, "no-overtaking"),
     bug_case(Bug::FenceFromRows.name(), &[Fault::LostResponses], 8, "fences-grow"),
     bug_case(Bug::UnconfirmedReads.name(), &[Fault::CutLeader], 12, "fresh-reads"),
-    bug_case(Bug::MarksOutsideTransaction.name(), &[Fault::LostResponses], 12, "target-order"),
+    bug_case(Bug::FencesOutsideTransaction.name(), &[Fault::LostResponses], 12, "target-order"),
     bug_case(Bug::PoolMemberTwice.name(), &[Fault::LostResponses], 8, "no-overlap"),
     bug_case(Bug::TakeoverForgetsHistory.name(), &[Fault::LostResponses], 12, "whole-jobs"),
     bug_case(Bug::SecondExecutor.name(), &[Fault::LostResponses], 15, "one-execution"),
@@ -64,7 +64,7 @@ const BUG_CASES: [BugCase; 12] = [
 
 /// Returns `true` if the bug is in the nodes, or `false` if it is in the target.
 fn is_in_node(bug: &str) -> bool {
-    ![Bug::GuardChecksWrittenScopeOnly, Bug::MarksOutsideTransaction].map(Bug::name).contains(&bug)
+    ![Bug::GuardChecksWrittenScopeOnly, Bug::FencesOutsideTransaction].map(Bug::name).contains(&bug)
 }
 
 /// Number of test cases included in the smoke suite.
@@ -101,7 +101,7 @@ impl Runner {
             let (judged, said) = loop {
                 let played = self.run_with_bug(hunt, seed).await?;
                 seed += 1;
-                if played.0.violation_count(hunt.checker) > 0 || seed == SEED + MAX_ATTEMPTS {
+                if played.0.violation_count(hunt.checker) > 0 || seed == SEED + MAX_TRIES {
                     break played;
                 }
             };

@@ -69,7 +69,7 @@ pub(super) enum WriterMessage {
     /// An applied entry evicted operations from memory.
     Ended(ArchiveBatch),
     /// Requests a notification once all earlier messages are durable.
-    Mark(oneshot::Sender<()>),
+    Barrier(oneshot::Sender<()>),
     /// A snapshot is replacing the state. Existing records are synced, and the rest up to `through` must be
     /// fetched from a peer.
     Replaced { origin: Origin, through: u64, durable: oneshot::Sender<()> },
@@ -141,7 +141,7 @@ impl Shared {
         }
     }
 
-    /// Marks the journal as failed, which stops the state machine.
+    /// Records the journal as failed, which stops the state machine.
     pub(super) fn fail(&self) {
         self.failed.store(true, Ordering::Relaxed);
         self.room.notify_waiters();
@@ -309,7 +309,7 @@ impl Journal {
     /// failure.
     pub(crate) fn sync_for_snapshot(&self) -> oneshot::Receiver<()> {
         let (response, durable) = oneshot::channel();
-        self.send(WriterMessage::Mark(response));
+        self.send(WriterMessage::Barrier(response));
         durable
     }
 

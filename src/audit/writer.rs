@@ -151,7 +151,7 @@ impl Writer {
     /// Processes a message and returns the queue capacity released, in bytes.
     fn handle(&mut self, item: WriterMessage) -> Result<usize, JournalError> {
         match item {
-            WriterMessage::Applied(_) | WriterMessage::Ended(_) | WriterMessage::Mark(_)
+            WriterMessage::Applied(_) | WriterMessage::Ended(_) | WriterMessage::Barrier(_)
                 if self.lacks_through.is_some() =>
             {
                 self.held.push_back(item);
@@ -166,7 +166,7 @@ impl Writer {
                 self.archive(&ended)?;
                 return Ok(weight);
             }
-            WriterMessage::Mark(durable) => {
+            WriterMessage::Barrier(durable) => {
                 if let Some(open) = &mut self.open {
                     open.record_snapshot();
                 }
@@ -262,7 +262,7 @@ impl Writer {
                 WriterMessage::Applied(applied) => weight += applied.estimated_bytes(),
                 WriterMessage::Ended(ended) => weight += ended.estimated_bytes(),
                 // The log that this sync protects is compacted anyway when the snapshot is installed.
-                WriterMessage::Mark(durable) => drop(durable.send(())),
+                WriterMessage::Barrier(durable) => drop(durable.send(())),
                 WriterMessage::Replaced { .. } | WriterMessage::Fetched { .. } => {}
             }
         }
@@ -305,7 +305,7 @@ impl Writer {
             self.checkpoint()?;
             return Ok((follows && !links.is_empty(), 0));
         }
-        open.mark_entry_complete();
+        open.complete_entry();
         tracing::info!(through, records = open.size(), "the journal is complete");
         self.log_index = through;
         self.lacks_through = None;
@@ -342,7 +342,7 @@ fn lower_thread_priority() {
     }
 }
 
-/// Marks the journal as failed when the writer thread exits for any reason.
+/// Records the journal as failed when the writer thread exits for any reason.
 struct FailOnDrop<'a>(&'a Shared);
 
 impl Drop for FailOnDrop<'_> {

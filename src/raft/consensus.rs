@@ -58,7 +58,7 @@ use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 /// Maximum time that a request waits for a leader.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRY_DELAY: Duration = Duration::from_millis(25);
-/// Timeout for connecting to the leader, apart from the round trips. Several attempts fit into a request.
+/// Timeout for connecting to the leader, apart from the round trips. Several tries fit into a request.
 const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that a graceful shutdown waits for Raft, which does not stop while it is waiting for disk space.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -155,7 +155,7 @@ impl Consensus {
         let NodeStorage { lock, local, log, machine, disk, journals, truncated, is_sole_voter } = opened;
         let (log_view, replica) = (log.view(), machine.replica());
         let local_identity = Arc::new(LocalIdentity::new(local, config.transport.clone()));
-        if super::recovery::rollback::is_marked(&config.data_dir)? {
+        if super::recovery::rollback::is_flagged(&config.data_dir)? {
             local_identity.rollbacks.quarantine();
         }
         let network = Network { local_identity: Arc::clone(&local_identity) };

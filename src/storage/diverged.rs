@@ -40,7 +40,7 @@ pub enum DivergedError {
         says.as_deref().unwrap_or("see diverged.json in that directory"),
         super::RECOVERY_ADVICE
     )]
-    Marked {
+    Flagged {
         /// The data directory.
         directory: PathBuf,
         /// The details, if the marker can be parsed.
@@ -52,11 +52,11 @@ pub enum DivergedError {
 }
 
 impl DivergenceMarker {
-    /// Durably marks a data directory as diverged.
+    /// Durably flags a data directory as diverged.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn mark(&self, directory: &Path) -> io::Result<()> {
+    pub fn flag(&self, directory: &Path) -> io::Result<()> {
         let document = Document { format: FORMAT, found: self.clone() };
         let bytes = serde_json::to_vec_pretty(&document).expect("strings and numbers are always valid JSON");
         durable::replace_file(directory, FILE, &bytes)
@@ -71,7 +71,7 @@ impl DivergenceMarker {
             Ok(bytes) => {
                 let found = serde_json::from_slice::<Document>(&bytes).ok().map(|document| document.found);
                 let says = found.map(|found| found.to_string());
-                Err(DivergedError::Marked { directory: directory.to_owned(), says })
+                Err(DivergedError::Flagged { directory: directory.to_owned(), says })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error.into()),
@@ -94,11 +94,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marked_directory_is_rejected_regardless_of_marker_contents() {
+    fn flagged_directory_is_rejected_regardless_of_marker_contents() {
         let directory = tempfile::tempdir().unwrap();
         DivergenceMarker::expect_none(directory.path()).unwrap();
         let found = DivergenceMarker { index: 7, digest: "aa".into(), majority: Some("bb".into()) };
-        found.mark(directory.path()).unwrap();
+        found.flag(directory.path()).unwrap();
         let refused = DivergenceMarker::expect_none(directory.path()).unwrap_err().to_string();
         assert!(
             refused.contains("entry 7") && refused.contains("bb") && refused.contains("only copy"),
@@ -107,7 +107,7 @@ mod tests {
         fs::write(directory.path().join(FILE), "?").unwrap();
         assert!(matches!(
             DivergenceMarker::expect_none(directory.path()),
-            Err(DivergedError::Marked { says: None, .. })
+            Err(DivergedError::Flagged { says: None, .. })
         ));
     }
 }

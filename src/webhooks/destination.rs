@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A failed attempt. It never contains the URL, which may be a secret.
+/// A failed try. It never contains the URL, which may be a secret.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeliveryError {
     /// With the time in `Retry-After`.

@@ -12,7 +12,7 @@ use serde::Serialize;
 /// A message that is ready to send.
 #[derive(Debug, Clone)]
 pub(super) struct Message {
-    /// The same for every attempt and on every node.
+    /// The same for every try and on every node.
     pub(super) id: String,
     /// Time of the event.
     pub(super) at: Timestamp,

@@ -23,7 +23,7 @@ struct Pending {
     message: Message,
     due: Instant,
     delay: Duration,
-    /// Whether the last attempt got no response.
+    /// Whether the last try got no response.
     was_unreachable: bool,
     has_failed: bool,
 }
@@ -117,7 +117,7 @@ impl Queue {
         due.into_iter().take(limit).map(|(seq, pending)| (*seq, pending.message.clone())).collect()
     }
 
-    /// Records the result of an attempt.
+    /// Records the result of a try.
     pub(super) fn record(&mut self, seq: u64, result: &Result<(), DeliveryError>, now: Instant) {
         self.paused_until = self.paused_until.max(self.interval.map(|interval| now + interval));
         let Err(error) = result else {

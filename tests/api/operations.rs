@@ -90,7 +90,7 @@ async fn retried_claim_is_not_counted_as_a_new_operation() {
 }
 
 #[tokio::test]
-async fn lease_end_marks_the_operation_unknown_and_notifies_the_next_holder() {
+async fn lease_end_records_the_operation_unknown_and_notifies_the_next_holder() {
     let world = World::start().await;
     let run = world.run().await;
     let (lease, operation) = begun(&world, &run).await;

@@ -15,7 +15,7 @@ use crate::support::{Image, entry, indexes, options, recover, submit_and_wait};
 const SECTOR: usize = 512;
 const SEEDS: u64 = 300;
 /// Maximum number of trailing bytes in a group that carry no data.
-const END_MARK_BYTES: usize = 15;
+const TRAILER_BYTES: usize = 15;
 
 /// A log before and after its last group.
 struct LastGroup {
@@ -96,7 +96,7 @@ fn last_group_truncated_at_any_byte_is_discarded() {
         let mut random = StdRng::seed_from_u64(seed);
         let Some(group) = make(&mut random) else { continue };
         rounds += 1;
-        let cut = random.random_range(group.start..=group.end - END_MARK_BYTES);
+        let cut = random.random_range(group.start..=group.end - TRAILER_BYTES);
         let mut torn = group.after.clone();
         torn.0[group.file].1[cut..group.end].fill(0);
         check(&torn, &group, &format!("seed {seed}, cut at {cut}"));

@@ -7,7 +7,7 @@ use ringfence_testkit::world;
 
 use anyhow::{Context, Result, bail};
 use ringfence_core::{Actor, Command, Now, RequestKind, State, level};
-use ringfence_guard::{Expiry, FenceState, KnownIncarnation, ModeMarks, Request, ScopeMarks, decide};
+use ringfence_guard::{Expiry, FenceState, KnownIncarnation, ModeFences, Request, ScopeFences, decide};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
     api::{AcquireLease, Authority, Lease},
@@ -159,10 +159,10 @@ fn decisions(count: usize) -> Result<()> {
         exp: 1 << 40,
         jti: "1".to_owned(),
     };
-    let marks = ModeMarks::of(Mode::Exclusive, fence);
+    let fences = ModeFences::of(Mode::Exclusive, fence);
     let seen = FenceState {
         known: KnownIncarnation { incarnation: grant.inc, witness: fence },
-        entries: vec![ScopeMarks { scope: scope.s, mode: Mode::Exclusive, marks }],
+        entries: vec![ScopeFences { scope: scope.s, mode: Mode::Exclusive, fences }],
         end: None,
     };
     let request = Request { resource: "docs/1".parse()?, action: "update".parse()? };

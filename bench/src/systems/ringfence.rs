@@ -392,7 +392,7 @@ impl Agent {
             Job::Cycle(spec) => {
                 // A hand-off is one blocking request, as in the other systems. `Api::acquire` would poll and renew.
                 let wait = Duration::from_millis(spec.wait_ms.unwrap_or(0));
-                let call = Call::renewal("/v1/leases", &*spec).key(fresh_key()).waiting(wait);
+                let call = Call::idempotent_post("/v1/leases", &*spec).key(fresh_key()).waiting(wait);
                 let call = if wait.is_zero() { call } else { call.prefer(EARLY_GRANT) };
                 let lease = self.api.ask::<Lease>(call).await?.body;
                 self.api.api().release(lease.id).await?;

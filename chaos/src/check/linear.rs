@@ -124,10 +124,10 @@ pub(super) fn owner(facts: &HistoryIndex<'_>) -> Findings {
 }
 
 fn owners(facts: &HistoryIndex<'_>, resource: &str) -> OwnerHistory {
-    let attempts = attempts(facts, resource);
+    let requests = requests(facts, resource);
     let mut history = OwnerHistory::new();
-    for attempt in attempts.values() {
-        attempt.append_to(facts, &mut history);
+    for request in requests.values() {
+        request.append_to(facts, &mut history);
     }
     for done in &facts.operations {
         if let (Invocation::Owner { resource: asked }, Some(Outcome::Owners { holders })) =
@@ -146,7 +146,7 @@ fn owners(facts: &HistoryIndex<'_>, resource: &str) -> OwnerHistory {
 }
 
 /// All acquire requests with the same idempotency key.
-struct Attempt {
+struct Request {
     number: u64,
     run: String,
     called_at: u64,
@@ -156,9 +156,9 @@ struct Attempt {
     until: u64,
 }
 
-fn attempts<'a>(facts: &HistoryIndex<'a>, resource: &str) -> BTreeMap<&'a str, Attempt> {
+fn requests<'a>(facts: &HistoryIndex<'a>, resource: &str) -> BTreeMap<&'a str, Request> {
     let promised = guaranteed_deadlines(facts);
-    let mut attempts = BTreeMap::new();
+    let mut requests = BTreeMap::new();
     for done in &facts.operations {
         let Invocation::Acquire(LeaseRequest { key, run, write_set, ttl_ms, .. }) = done.asked else {
             continue;
@@ -170,7 +170,7 @@ fn attempts<'a>(facts: &HistoryIndex<'a>, resource: &str) -> BTreeMap<&'a str, A
             continue;
         }
         let until = done.invoked_us + ttl_ms * 999;
-        let attempt = attempts.entry(key.as_str()).or_insert(Attempt {
+        let request = requests.entry(key.as_str()).or_insert(Request {
             number: done.op,
             run: run.to_string(),
             called_at: done.invoked_us,
@@ -179,24 +179,24 @@ fn attempts<'a>(facts: &HistoryIndex<'a>, resource: &str) -> BTreeMap<&'a str, A
         });
         if let Some(Outcome::Held { lease, fence, .. }) = done.outcome {
             let until = promised.get(lease).map_or(until, |(until, _)| *until);
-            (attempt.granted, attempt.until) = (Some((*lease, fence.get(), done.completed_us)), until);
+            (request.granted, request.until) = (Some((*lease, fence.get(), done.completed_us)), until);
         }
     }
-    attempts
+    requests
 }
 
-impl Attempt {
+impl Request {
     /// Appends the acquisition and every possible end of the lease to `history`.
     fn append_to(&self, facts: &HistoryIndex<'_>, history: &mut OwnerHistory) {
-        let attempt = self.number;
-        let acquire = OwnerCall::Acquire { attempt, run: self.run.clone() };
+        let request = self.number;
+        let acquire = OwnerCall::Acquire { request, run: self.run.clone() };
         let Some((lease, fence, at)) = self.granted else {
             history.push(Operation::unknown(acquire, self.called_at));
-            history.push(Operation::unknown(OwnerCall::End { attempt }, self.called_at));
+            history.push(Operation::unknown(OwnerCall::End { request }, self.called_at));
             return;
         };
         history.push(Operation::completed(acquire, self.called_at, OwnerResponse::Granted(fence), at));
-        let end = OwnerCall::End { attempt };
+        let end = OwnerCall::End { request };
         let releases = facts.operations.iter().filter(
             |done| matches!(done.asked, Invocation::Release { lease: released } if *released == lease),
         );

@@ -95,7 +95,7 @@ struct Search<'a, M: Model> {
     open: Links,
     /// Event indexes of each operation's call and response.
     places: Vec<(usize, usize)>,
-    /// Operations without a response, sorted by call time. `taken` marks the linearized ones.
+    /// Operations without a response, sorted by call time. `taken` flags the linearized ones.
     unknown: Vec<usize>,
     taken: Vec<bool>,
     /// Linearized operations, sorted by the event index of their response.

@@ -82,7 +82,7 @@ impl Agent {
         while self.run.is_none() && !self.should_stop() {
             match self.stage.access.create_run().await {
                 Ok((run, token)) => {
-                    self.members.mark_unchanged();
+                    self.members.marker_unchanged();
                     self.run = self.stage.access.agent(&token).ok().map(|client| (run, client));
                     self.token = token;
                 }
@@ -90,7 +90,7 @@ impl Agent {
             }
         }
         if self.members.has_changed().unwrap_or(false) {
-            self.members.mark_unchanged();
+            self.members.marker_unchanged();
             let client = self.stage.access.agent(&self.token).ok()?;
             self.run = self.run.take().map(|(run, _)| (run, client));
         }
@@ -112,8 +112,8 @@ impl Agent {
         let (run, _) = self.client().await?;
         let key = fresh_key().as_str().to_owned();
         // This marker entry identifies the request's grant in the log.
-        let mark = entry(&format!("key/{key}"), Mode::Optimistic);
-        let write_set = write_set.into_iter().chain([mark]).collect();
+        let marker = entry(&format!("key/{key}"), Mode::Optimistic);
+        let write_set = write_set.into_iter().chain([marker]).collect();
         Some(LeaseRequest {
             key,
             run,
@@ -141,7 +141,8 @@ impl Agent {
         body.ttl_ms = Some(spec.ttl_ms);
         body.wait_ms = (spec.wait_ms > 0).then_some(spec.wait_ms);
         // `Api::acquire` would queue again under another key, whose lease the checkers would take for a duplicate.
-        let call = Call::renewal("/v1/leases", &body).key(key).waiting(Duration::from_millis(spec.wait_ms));
+        let call =
+            Call::idempotent_post("/v1/leases", &body).key(key).waiting(Duration::from_millis(spec.wait_ms));
         let response = client.ask::<Lease>(call).await;
         let held = response.as_ref().ok().and_then(|response| held(&response.body));
         self.complete(op, &response, lease_outcome);
@@ -219,7 +220,7 @@ impl Agent {
         let outcome = if self.random.random_bool(0.1) {
             let (first, second) =
                 tokio::join!(self.stage.target.write(write.clone()), self.stage.target.write(write));
-            // At most one copy takes effect and the other may be rejected as a result, so prefer the success.
+            // At most one send takes effect and the other may be rejected as a result, so prefer the success.
             if matches!(first, Outcome::Version { .. }) { first } else { second }
         } else {
             self.stage.target.write(write).await

@@ -75,12 +75,12 @@ async fn request_without_spare(agent: &mut Agent, admin: &Client, spec: &LeaseRe
 
     // Each freeze has a reason and thus a number of its own, so a delayed request cannot lift a later one.
     let freeze = SetFreeze::new(true, spec.key.parse()?, spec.skipped.clone());
-    let status: FreezeStatus = admin.ask(Call::renewal("/v1/freeze", &freeze)).await?.body;
+    let status: FreezeStatus = admin.ask(Call::idempotent_post("/v1/freeze", &freeze)).await?.body;
     hold_briefly(agent, spec).await;
 
     let own = status.freezes.iter().filter(|it| it.scope.as_ref().map(Scope::resource) == Some(SPARE));
     let lift = SetFreeze::lift(freeze.reason, own.map(|it| it.number).collect());
-    admin.ask::<FreezeStatus>(Call::renewal("/v1/freeze", &lift)).await?;
+    admin.ask::<FreezeStatus>(Call::idempotent_post("/v1/freeze", &lift)).await?;
     Ok(())
 }
 

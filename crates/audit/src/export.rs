@@ -35,7 +35,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Marks the export as [redacted](crate::redaction).
+    /// Makes the export [redacted](crate::redaction).
     #[must_use]
     pub fn redacted(self) -> Self {
         Self { format: REDACTED_FORMAT, ..self }

@@ -89,7 +89,7 @@ impl Client {
     /// # Errors
     /// See [`Client::send`].
     pub async fn add_receipt(&self, receipt: &AuditReceipt) -> Result<(), Error> {
-        self.send(Call::renewal("/v1/audit", receipt)).await.map(drop)
+        self.send(Call::idempotent_post("/v1/audit", receipt)).await.map(drop)
     }
 
     /// Returns a page of a run's journal. Available to the run and its creator.

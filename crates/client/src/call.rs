@@ -51,11 +51,11 @@ impl Call {
 
     /// Creates a `POST` request that creates or ends an object, with a [`fresh_key`].
     pub fn post<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
-        Self::renewal(path, body).key(fresh_key())
+        Self::idempotent_post(path, body).key(fresh_key())
     }
 
     /// Creates a `POST` request that is safe to retry without a key, such as a renewal.
-    pub fn renewal<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
+    pub fn idempotent_post<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
         let mut call = Self::new(Method::POST, path.into(), true);
         let json = serde_json::to_vec(body).map(Bytes::from);
         call.body = Some(json.map_err(|error| error.to_string()));
@@ -64,7 +64,7 @@ impl Call {
 
     /// Creates a `PUT` request conditional on an `ETag`, so that it applies at most once.
     pub fn put<B: Serialize>(path: impl Into<String>, body: &B, etag: &str) -> Self {
-        let mut call = Self::renewal(path, body);
+        let mut call = Self::idempotent_post(path, body);
         call.method = Method::PUT;
         call.if_match = Some(etag.to_owned());
         call
@@ -72,7 +72,7 @@ impl Call {
 
     /// Creates a read-only `POST` request, which needs no key.
     pub fn read_only_post<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
-        let mut call = Self::renewal(path, body);
+        let mut call = Self::idempotent_post(path, body);
         call.changes = false;
         call
     }
@@ -117,7 +117,7 @@ impl Call {
         self
     }
 
-    /// Marks the request as a long poll that the node may hold for `wait` (`wait_ms`).
+    /// Makes the request a long poll that the node may hold for `wait` (`wait_ms`).
     ///
     /// The request is not retried during the wait. If the connection breaks, the node stops or `/healthz`
     /// stops responding, it fails over immediately to keep its queue position.
@@ -207,7 +207,7 @@ impl Call {
     }
 }
 
-/// An encoded request, identical for every attempt.
+/// An encoded request, identical for every send.
 #[derive(Debug)]
 pub(crate) struct PreparedRequest {
     method: Method,
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_attempt_sends_an_identical_request() {
+    fn every_send_sends_an_identical_request() {
         let call = Call::post("/v1/runs", &serde_json::json!({"name": "n"}));
         let outgoing = call.outgoing(Some(&HeaderValue::from_static("Bearer t"))).unwrap();
         let node = "http://a:1".parse().unwrap();

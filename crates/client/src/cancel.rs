@@ -40,7 +40,7 @@ pub(crate) async fn cancel_by_key(
     within: Duration,
 ) {
     let body = CancelLease { key: key.as_str().to_owned(), run };
-    let call = || Call::renewal("/v1/leases/cancel", &body).within(within);
+    let call = || Call::idempotent_post("/v1/leases/cancel", &body).within(within);
     if let Err(error) = retry_rate_limited(within, || client.send(call())).await {
         tracing::warn!(%error, "failed to cancel an abandoned lease request; it will expire");
     }

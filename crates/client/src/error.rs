@@ -14,30 +14,30 @@ pub enum Error {
     Refused {
         /// The problem details.
         problem: Box<Problem>,
-        /// The request's key, if an earlier attempt got no response and may still take effect. Retry with
+        /// The request's key, if an earlier try got no response and may still take effect. Retry with
         /// this key to learn the outcome.
         unanswered: Option<IdempotencyKey>,
     },
     /// The request had no effect: it never reached a node, or it was read-only.
     #[error(
-        "no node reached after {tries} attempts; check the node URLs and that the cluster is running; \
+        "no node reached after {tries} tries; check the node URLs and that the cluster is running; \
          last error: {last}"
     )]
     Unreachable {
-        /// Number of attempts.
+        /// Number of tries.
         tries: u32,
-        /// Error from the last attempt.
+        /// Error from the last try.
         last: String,
     },
     /// No response arrived, and **the request may have taken effect** or may still do so. Retry with the same
     /// key.
-    #[error("no response after {tries} attempts, so the outcome is unknown; last error: {last}")]
+    #[error("no response after {tries} tries, so the outcome is unknown; last error: {last}")]
     Unknown {
         /// The key to retry with. `None` if the request needs no key, such as a release or renewal.
         key: Option<IdempotencyKey>,
-        /// Number of attempts.
+        /// Number of tries.
         tries: u32,
-        /// Error from the last attempt.
+        /// Error from the last try.
         last: String,
     },
     /// The lease was granted, but its local deadline passed before the response arrived. The client releases

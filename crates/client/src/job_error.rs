@@ -108,7 +108,7 @@ impl JobError {
     }
 }
 
-/// The members that mark a body as an error of ringfence. A service's own error can have a member `error` too.
+/// The members that identify a body as an error of ringfence. A service's own error can have a member `error` too.
 #[derive(Deserialize)]
 struct Coded {
     pub(crate) error: String,

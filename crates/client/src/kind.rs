@@ -34,7 +34,7 @@ pub enum ErrorKind {
     ApprovalDenied,
     /// The job has already finished. Drop its message.
     JobFinished,
-    /// The job is paused, or has reached its `max_attempts`. Drop its message, and send another after
+    /// The job is paused, or has reached its `max_sends`. Drop its message, and send another after
     /// [continuing](crate::Client::continue_job) it.
     JobPaused,
     /// The job was canceled. Drop its message.
@@ -96,7 +96,7 @@ impl Error {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Refused { problem, unanswered: None } => ErrorKind::of_problem(problem),
-            // A rejection says nothing about an earlier attempt that got no response.
+            // A rejection says nothing about an earlier send that got no response.
             Self::Refused { unanswered: Some(_), .. } | Self::Unknown { .. } | Self::Unreadable { .. } => {
                 ErrorKind::OutcomeUnknown
             }

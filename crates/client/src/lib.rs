@@ -55,7 +55,7 @@
 //! - A run that the client has created without a lifetime is extended by the time that its leases wait.
 //! - Loss of a lease is final and is reported once, with its reason ([`Lost`]). A lease survives an outage
 //!   shorter than its remaining time ([`Status::Unreachable`]).
-//! - An unanswered renewal, a black-holed node or an election leaves time for the next attempt.
+//! - An unanswered renewal, a black-holed node or an election leaves time for the next send.
 //! - Dropping a [`RunLease`], or the future of [`RunHandle::lease`] at any point, stops renewals and releases
 //!   the lease or leaves the queue in the background ([`Client::settled`]). If that fails, the lease expires.
 //! - A run renews its leases with one batched request per interval.
@@ -64,7 +64,6 @@
 //!
 //! The client works on a current-thread tokio runtime, provided that other tasks yield.
 mod api;
-mod attempts;
 mod audit;
 mod backoff;
 mod build_error;
@@ -94,6 +93,7 @@ mod response;
 mod retry;
 mod route;
 mod run;
+mod sends;
 #[doc(hidden)]
 pub mod settings;
 #[cfg(feature = "tls-no-provider")]

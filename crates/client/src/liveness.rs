@@ -2,7 +2,7 @@
 //!
 //! A stopped or crashed node closes its connections, but a frozen or partitioned one does not, and the
 //! request would hang for its whole wait. The client therefore probes the node periodically. Other requests
-//! rely on the attempt timeout and are not probed.
+//! rely on the send timeout and are not probed.
 use crate::{
     link::Link,
     transport::{Exchange, SendError},

@@ -53,7 +53,7 @@ impl<T> ApiResponse<T> {
 #[derive(Debug, Clone)]
 pub(crate) struct Reply {
     pub(crate) response: ApiResponse<Bytes>,
-    /// Send time of the attempt that received this response.
+    /// Time of the send that received this response.
     pub(crate) sent: BootInstant,
 }
 

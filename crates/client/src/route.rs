@@ -5,19 +5,19 @@ use ringfence_protocol::api::{HistoryEntry, HistoryOutcome, Lookup, WriteRoute};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
-/// Leaves room for the marks within the cluster's limit.
+/// Leaves room for the flags within the cluster's limit.
 const MAX_ROUTE_BYTES: usize = 2000;
 const MAX_VALUE_BYTES: usize = 64;
 /// Stands for all parts of a route that is too long to store.
 const OVERFLOW: &str = "*";
 const MAX_SHORT_BYTES: usize = 7;
 
-// A probe leaves these marks among a route's withheld parts, beside the guard's ID. Earlier workers ignore them.
+// A probe leaves these flags among a route's withheld parts, beside the guard's ID. Earlier workers ignore them.
 /// Every part of the route selects the database, whatever its name.
 pub(crate) const SELECTS: &str = "ringfence-selects";
 /// The write's database, which has answered more than once to the same credential.
 pub(crate) const DATABASE: &str = "ringfence-database";
-/// The mark of a step's write that has succeeded at a route without a guard, which would execute it again.
+/// The flag of a step's write that has succeeded at a route without a guard, which would execute it again.
 pub(crate) const UNGUARDED: &str = "ringfence-unguarded";
 
 const IGNORED_PREFIXES: &str = "accept- content- if- proxy- ringfence- sec- x-b3- x-datadog- x-stainless-";
@@ -175,14 +175,14 @@ pub(crate) fn stored_parts(route: &WriteRoute) -> Vec<Part> {
     headers.chain(route.query.iter().map(|pair| Part::of_query(pair))).collect()
 }
 
-pub(crate) fn has_mark(route: &WriteRoute, mark: &str) -> bool {
-    route.withheld.iter().any(|(name, _)| name == mark)
+pub(crate) fn has_flag(route: &WriteRoute, flag: &str) -> bool {
+    route.withheld.iter().any(|(name, _)| name == flag)
 }
 
 /// Returns the digests of all parts of a route.
 pub(crate) fn digests_of(job: &str, route: &WriteRoute) -> BTreeSet<(String, String)> {
-    let marks = [Lookup::GUARD_HEADER, SELECTS, DATABASE, UNGUARDED];
-    let secrets = route.withheld.iter().filter(|(name, _)| !marks.contains(&name.as_str()));
+    let flags = [Lookup::GUARD_HEADER, SELECTS, DATABASE, UNGUARDED];
+    let secrets = route.withheld.iter().filter(|(name, _)| !flags.contains(&name.as_str()));
     stored_parts(route).into_iter().map(|part| part.digested(job)).chain(secrets.cloned()).collect()
 }
 
@@ -192,7 +192,7 @@ pub(crate) const fn is_unwritten(entry: &HistoryEntry) -> bool {
 
 /// Whether the write has succeeded at a route without a guard.
 pub(crate) fn is_unguarded(entry: &HistoryEntry) -> bool {
-    !is_unwritten(entry) && entry.route.as_deref().is_some_and(|route| has_mark(route, UNGUARDED))
+    !is_unwritten(entry) && entry.route.as_deref().is_some_and(|route| has_flag(route, UNGUARDED))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use ringfence_protocol::{
 };
 use serde_json::Value;
 
-/// An earlier copy under a write's key.
+/// An earlier send under a write's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Earlier {
     /// The client has followed every send, and this is the first.
@@ -42,16 +42,16 @@ pub(crate) enum KeyState {
 #[derive(Debug, Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "each has another caller")]
 pub(crate) struct Verdict {
-    /// The effect of this copy, if it is known. `Done` and `Spent` can also describe an earlier request with its key.
+    /// The effect of this send, if it is known. `Done` and `Spent` can also describe an earlier request with its key.
     pub(crate) evidence: Option<FindingKind>,
     pub(crate) key: KeyState,
     /// Whether `retry_on_conflict` sends the same request again.
     pub(crate) needs_resend: bool,
     /// Whether it otherwise calls its function again.
     pub(crate) is_conflict: bool,
-    /// Whether its later writes need this key, because another copy may still arrive.
+    /// Whether its later writes need this key, because another send may still arrive.
     pub(crate) binds_key: bool,
-    /// Whether the target has an outcome for the key, so that no further copy can take effect.
+    /// Whether the target has an outcome for the key, so that no resend can take effect.
     pub(crate) is_stored: bool,
 }
 
@@ -75,7 +75,7 @@ fn code_and_proof(status: u16, headers: &HeaderMap, body: &Value) -> (Option<Err
     // An application's own error can have a member `error` too.
     let code = body["error"].as_str().and_then(|code| code.parse::<ErrorCode>().ok());
     match code.filter(|code| code.status() == status) {
-        // A guard checks the grant before it takes a lock, so no other copy has caused this error.
+        // A guard checks the grant before it takes a lock, so no other send has caused this error.
         Some(ErrorCode::Busy) if body["field"] == "grant" => (code, Proof::Unavailable),
         Some(code) => (Some(code), code.proof_from_guard()),
         None => (None, Proof::of_status(status)),
@@ -99,7 +99,7 @@ impl Verdict {
         let is_conflict =
             is_busy || code == Some(ErrorCode::StaleVersion) || (status == 412 && state.is_some());
 
-        // The state of an operation counts for more than the error of one copy.
+        // The state of an operation counts for more than the error of one send.
         if [state, named_state].iter().any(|it| matches!(it, Some("running" | "unknown"))) {
             let is_lost = is_busy || (code.is_some() && proof.rule().is_lost);
             proof = if is_lost { Proof::Lost } else { Proof::Unresolved };

@@ -182,7 +182,7 @@ impl<'a> ScenarioContext<'a> {
         let grant = self.grant_on(self.kit.a, source.resource.as_str(), Mode::Exclusive).await?;
         let absent = ResourceSnapshot::default();
         let created = self
-            .create(&Draft::new(first, &self.id, self.kit.mark(), &grant, &absent).unconditional())
+            .create(&Draft::new(first, &self.id, self.kit.marker(), &grant, &absent).unconditional())
             .await?;
         self.release_leases().await;
 
@@ -199,7 +199,7 @@ impl<'a> ScenarioContext<'a> {
                 .grant_on(self.kit.a, &substitute_id(&routes.resource, &self.id), Mode::Exclusive)
                 .await?;
             let seen = self.read("owner").await?;
-            self.create(&Draft::new(step, &self.id, self.kit.mark(), &grant, &seen)).await?;
+            self.create(&Draft::new(step, &self.id, self.kit.marker(), &grant, &seen)).await?;
             self.release_leases().await;
         }
         Ok(())
@@ -229,7 +229,7 @@ impl<'a> ScenarioContext<'a> {
                 "the new resource was not found; check `server_id.from` and `read.path`",
             )?;
             for step in steps {
-                self.create(&Draft::new(step, &self.id, self.kit.mark(), grant, &seen)).await?;
+                self.create(&Draft::new(step, &self.id, self.kit.marker(), grant, &seen)).await?;
             }
         }
         Ok(())
@@ -295,7 +295,7 @@ impl<'a> ScenarioContext<'a> {
 
     /// Builds a valid write.
     pub(crate) fn draft(&self, grant: &Grant, seen: &ResourceSnapshot) -> Draft {
-        Draft::new(self.write, &self.id, self.kit.mark(), grant, seen)
+        Draft::new(self.write, &self.id, self.kit.marker(), grant, seen)
     }
 
     /// Returns a write with a variation applied.
@@ -307,7 +307,7 @@ impl<'a> ScenarioContext<'a> {
     /// Performs a competing write. Aborts the scenario if it is rejected.
     pub(crate) async fn competing_write(&mut self, who: Actor, grant: &Grant) -> Result<Draft, Abort> {
         let seen = self.read(who.name).await?;
-        let draft = Draft::new(&self.kit.routes.writes[0], &self.id, self.kit.mark(), grant, &seen);
+        let draft = Draft::new(&self.kit.routes.writes[0], &self.id, self.kit.marker(), grant, &seen);
         let response = self.send(who.name, &draft).await?;
         self.require(
             response.status < 300,
@@ -427,7 +427,7 @@ impl<'a> ScenarioContext<'a> {
 }
 
 fn new_id(kit: &Kit) -> String {
-    format!("collide-{}", kit.mark().0)
+    format!("collide-{}", kit.marker().0)
 }
 
 /// Returns an ID, or the last segment of a URL. It goes into paths and commands, so it must be a plain word.

@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 #[derive(Debug, Clone)]
 pub(crate) struct Draft {
     /// The unique value substituted into the body, if it has a placeholder.
-    pub(crate) mark: EditMarker,
+    pub(crate) marker: EditMarker,
     method: Method,
     path: String,
     headers: Vec<(String, String)>,
@@ -42,17 +42,17 @@ impl Draft {
     pub(crate) fn new(
         write: &Write,
         id: &str,
-        mark: EditMarker,
+        marker: EditMarker,
         grant: &Grant,
         seen: &ResourceSnapshot,
     ) -> Self {
         let headers = write.headers.iter().map(|(name, value)| (name.clone(), substitute_id(value, id)));
         let mut draft = Self {
-            mark,
+            marker,
             method: write.method.clone(),
             path: substitute_id(&write.path, id),
             headers: headers.collect(),
-            body: write.body.as_ref().map(|body| render_body(body, id, mark)),
+            body: write.body.as_ref().map(|body| render_body(body, id, marker)),
             is_form: write.form,
             grant: Some(grant.clone()),
             key: Some(fresh_key()),
@@ -92,13 +92,13 @@ impl Draft {
             self.headers.push((name.clone(), substitute_id(value, id)));
         }
         for (name, value) in &variation.body {
-            self.body.get_or_insert_default()[name] = render_body(value, id, self.mark);
+            self.body.get_or_insert_default()[name] = render_body(value, id, self.marker);
         }
     }
 
     /// Returns whether the body contains the marker. A variation can replace the member that had it.
     pub(crate) fn has_marker(&self) -> bool {
-        self.body.as_ref().is_some_and(|body| self.mark.is_in(body))
+        self.body.as_ref().is_some_and(|body| self.marker.is_in(body))
     }
 
     /// Replaces the precondition.

@@ -98,7 +98,7 @@ impl ScenarioContext<'_> {
             ("Location", first.header("location") != retry.header("location")),
         ];
         for (part, _) in differences.iter().filter(|(_, differs)| *differs && is_replay(retry)) {
-            self.unclear(format!("{what} returned a different {part} than the first attempt"));
+            self.unclear(format!("{what} returned a different {part} than the first request"));
         }
     }
 

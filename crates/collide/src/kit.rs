@@ -28,7 +28,7 @@ pub struct Kit {
     pub(crate) approval: Option<String>,
     pub(crate) a: Actor,
     pub(crate) b: Actor,
-    next_mark: AtomicU32,
+    next_marker: AtomicU32,
 }
 
 impl Kit {
@@ -39,8 +39,16 @@ impl Kit {
         // All markers have six digits, so none is a substring of another. The random start distinguishes new
         // edits when a resource is reused.
         let digits = u32::from_str_radix(&fresh_key().as_str()[..6], 16).unwrap_or(0);
-        let next_mark = AtomicU32::new(100_000 + digits % 800_000);
-        Self { cluster, target, routes, approval: None, a: placeholder("A"), b: placeholder("B"), next_mark }
+        let next_marker = AtomicU32::new(100_000 + digits % 800_000);
+        Self {
+            cluster,
+            target,
+            routes,
+            approval: None,
+            a: placeholder("A"),
+            b: placeholder("B"),
+            next_marker,
+        }
     }
 
     /// Sets an approval statement (`Ringfence-Approval`) for an unrelated operation, which the service must
@@ -114,8 +122,8 @@ impl Kit {
     }
 
     /// Returns a unique edit marker.
-    pub(crate) fn mark(&self) -> EditMarker {
-        EditMarker(self.next_mark.fetch_add(1, Ordering::Relaxed))
+    pub(crate) fn marker(&self) -> EditMarker {
+        EditMarker(self.next_marker.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(crate) async fn new_run(&self, name: &'static str) -> Result<Actor, Abort> {

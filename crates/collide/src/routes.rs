@@ -337,18 +337,18 @@ pub(crate) fn substitute_id(template: &str, id: &str) -> String {
 }
 
 /// Substitutes all placeholders in a text.
-pub(crate) fn render_text(template: &str, id: &str, mark: EditMarker) -> String {
-    substitute_id(template, id).replace(VALUE, &mark.to_string()).replace(NUMBER, &mark.0.to_string())
+pub(crate) fn render_text(template: &str, id: &str, marker: EditMarker) -> String {
+    substitute_id(template, id).replace(VALUE, &marker.to_string()).replace(NUMBER, &marker.0.to_string())
 }
 
 /// Substitutes all placeholders in a body.
-pub(crate) fn render_body(template: &Value, id: &str, mark: EditMarker) -> Value {
+pub(crate) fn render_body(template: &Value, id: &str, marker: EditMarker) -> Value {
     match template {
-        Value::String(text) if text == NUMBER => mark.0.into(),
-        Value::String(text) => render_text(text, id, mark).into(),
-        Value::Array(items) => items.iter().map(|item| render_body(item, id, mark)).collect(),
+        Value::String(text) if text == NUMBER => marker.0.into(),
+        Value::String(text) => render_text(text, id, marker).into(),
+        Value::Array(items) => items.iter().map(|item| render_body(item, id, marker)).collect(),
         Value::Object(members) => {
-            let filled = members.iter().map(|(name, item)| (name.clone(), render_body(item, id, mark)));
+            let filled = members.iter().map(|(name, item)| (name.clone(), render_body(item, id, marker)));
             Value::Object(filled.collect())
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => template.clone(),

@@ -47,7 +47,7 @@ pub enum RecordedResponse {
         error: Option<String>,
         /// The `ETag`.
         etag: Option<String>,
-        /// Whether the response was marked as replayed.
+        /// Whether the response was flagged as replayed.
         replayed: bool,
         /// Whether the scenario treated the response as lost.
         lost: bool,

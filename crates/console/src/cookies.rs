@@ -9,7 +9,7 @@ use http::{
 pub(crate) struct Cookies {
     pub(crate) session: CookieKind,
     #[cfg(feature = "oidc")]
-    pub(crate) oidc_attempt: CookieKind,
+    pub(crate) oidc_sign_in: CookieKind,
 }
 
 /// The name and attributes of a cookie.
@@ -32,7 +32,7 @@ impl Cookies {
             session: kind(format!("ringfence_{suffix}"), "/ui", SameSite::Strict),
             // The provider's redirect must carry this one.
             #[cfg(feature = "oidc")]
-            oidc_attempt: kind(format!("ringfence_oidc_{suffix}"), "/ui/auth", SameSite::Lax),
+            oidc_sign_in: kind(format!("ringfence_oidc_{suffix}"), "/ui/auth", SameSite::Lax),
         }
     }
 }

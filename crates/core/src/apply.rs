@@ -47,11 +47,11 @@ impl State {
             | Request::AdmitNode(_)
             | Request::Denied(_) => Ok(empty_reply()),
             Request::Attend(leases) => {
-                leases.iter().for_each(|lease| self.lessor.mark_reconnected(*lease, &mut apply.rechecks));
+                leases.iter().for_each(|lease| self.lessor.note_reconnected(*lease, &mut apply.rechecks));
                 Ok(empty_reply())
             }
             Request::Absent(leases) => {
-                self.mark_disconnected(&leases);
+                self.note_disconnected(&leases);
                 Ok(empty_reply())
             }
             Request::Presence(report) => self.apply_presence(&report, &mut apply),
@@ -67,7 +67,7 @@ impl State {
 
             // The features that are built on leases.
             Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
-            Request::RenewArchivedJob(renewal) => self.renew_archived_job(*renewal),
+            Request::RefreshArchivedJob(refresh) => self.refresh_archived_job(*refresh),
             Request::AdvanceWebhook(webhook, seq) => Ok(self.advance_webhook(&webhook, seq)),
             Request::Retain(retention) => Ok(self.operations.set_retention(retention)),
         };

@@ -105,7 +105,7 @@ pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
 pub use state::Now;
 pub use state::{State, Stats};
-pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, JobRenewal};
+pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, JobRefresh};
 pub use stored::lookup_key::LookupKey;
 pub use stored::permanent_key::{PermanentKey, PermanentLookup};
 pub use stream::FencePage;

@@ -103,7 +103,7 @@
 //!    expired;
 //! 5. checks the approval, if policy requires one;
 //! 6. runs the write, which checks the expected version (`If-Match`) and the service's invariants;
-//! 7. commits the write, operation record and response together, or rolls back the write and keeps the marks.
+//! 7. commits the write, operation record and response together, or rolls back the write and keeps the high-water marks.
 //!
 //! ```
 //! use ringfence_guard::{
@@ -169,7 +169,7 @@
 //! ```
 //!
 //! Events are not signed, so follow only the guard's own cluster and tenant, and monitor `Follow::state`. After a
-//! database restore, start without a revision. On sled, call `SledStore::mark_reseeded` after the stream's snapshot.
+//! database restore, start without a revision. On sled, call `SledStore::note_reseeded` after the stream's snapshot.
 //!
 //! With a database, check the version in the write statement itself: see [`sqlite`](crate::store). The `http`
 //! module (feature `axum`) provides a tower layer and extractors that parse the headers and return error
@@ -238,7 +238,7 @@ pub use amount::Amount;
 pub use effects::external::{Claim, Claimed, EffectOutcome, ExternalEffect};
 pub use effects::receipt::{RECEIPT_TYPE, Receipt, Stage, for_cluster as receipt_for_cluster};
 pub use error::GuardError;
-pub use fence::high_water_marks::{FenceState, KnownIncarnation, ModeMarks, ScopeMarks};
+pub use fence::high_water_marks::{FenceState, KnownIncarnation, ModeFences, ScopeFences};
 pub use fence::{Expiry, Permit, decide};
 pub use guard::{Guard, RetentionConfig};
 pub use history::{ClusterDecision, Reseeded, UndecidedCluster};

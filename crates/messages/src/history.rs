@@ -21,7 +21,7 @@ pub(crate) fn text(refusal: &HistoryRefusal) -> String {
         ),
         HistoryRefusal::OtherArguments(step) => format!(
             "has run the step `{step}` with other arguments or another `undoes`; pass only values that are the same in \
-             every attempt, or give a different action a different name. If a deploy has changed them, mark the step with \
+             every attempt, or give a different action a different name. If a deploy has changed them, resolve the step with \
              `ringfence job resolve`"
         ),
         HistoryRefusal::NoOriginal(step) => format!(
@@ -38,7 +38,7 @@ pub(crate) fn text(refusal: &HistoryRefusal) -> String {
              `ringfence op resolve {operation}`. If that operation has failed, assign the job with `redo`"
         ),
         HistoryRefusal::Written(step) => {
-            format!("has already made another write for `{step}`; give each write a step of its own, or if that write is enough, mark the step with `ringfence job resolve`")
+            format!("has already made another write for `{step}`; give each write a step of its own, or if that write is enough, resolve the step with `ringfence job resolve`")
         }
         HistoryRefusal::KeyUsed(step) => format!(
             "has already used this key for `{step}`, so the write would have no effect; leave it out if it is done, or \
@@ -50,12 +50,12 @@ pub(crate) fn text(refusal: &HistoryRefusal) -> String {
              credential selects the database, list it in the worker's option `routing`"
         ),
         HistoryRefusal::Unfinished(step) => format!(
-            "has not finished the step `{step}`; call that step again, or check the target and mark it with \
+            "has not finished the step `{step}`; call that step again, or check the target and resolve it with \
              `ringfence job resolve`"
         ),
         HistoryRefusal::RepeatedEarlier(step) => format!(
             "has used the name `{step}` twice in an earlier attempt, so a replay could skip a write; give each action \
-             its own name, check the target, and mark the step with `ringfence job resolve`"
+             its own name, check the target, and resolve the step with `ringfence job resolve`"
         ),
         HistoryRefusal::Ambiguous => "is running several steps, and this write does not show which of them makes it, so \
              it was not sent; run the steps that use this client one at a time".into(),

@@ -55,7 +55,7 @@ pub fn problem(refusal: Refusal) -> Problem {
             (problem.field, problem.resource) =
                 (Some("freeze".into()), freeze.scope.map(|it| it.to_string()));
         }
-        Refusal::RequestRecordsFull => mark_table_full(&mut problem),
+        Refusal::RequestRecordsFull => describe_full_table(&mut problem),
         Refusal::StaleFence { fence, current } => {
             (problem.fence, problem.current_fence) = (Some(fence), current);
         }
@@ -119,7 +119,7 @@ fn add_job_members(problem: &mut Problem, refusal: &JobRefusal) {
 }
 
 /// Keeps the code `overloaded`, but does not suggest that an immediate retry can help.
-fn mark_table_full(problem: &mut Problem) {
+fn describe_full_table(problem: &mut Problem) {
     problem.title = "A table of the cluster is full".into();
     problem.retry_after_ms = Some(60_000);
 }
@@ -161,7 +161,7 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
             problem.resource = Some(seen.resource.as_str().into());
             problem.expected_etag = seen.version.map(|version| version.as_str().into());
         }
-        OperationRefusal::Full => mark_table_full(problem),
+        OperationRefusal::Full => describe_full_table(problem),
         OperationRefusal::Rule(_, cause) => add_operation_members(problem, *cause),
         OperationRefusal::StaleVersion(resource) | OperationRefusal::VersionRequired(resource) => {
             problem.resource = Some(resource.as_str().into());

@@ -467,7 +467,7 @@ fn of_write(refusal: &WriteRefusal) -> String {
         WriteCause::Unseen(change) => format!("{}; {}", of_unseen(change), reread(change)),
         WriteCause::EarlierCopy(change) => format!(
             "{}. Its later read does not count, but one after this rejection does; {}",
-            of_change(change, "this run may be writing from a copy without that change"),
+            of_change(change, "this run may be writing from a read without that change"),
             reread(change)
         ),
         WriteCause::EarlierCommand(change) => format!(
@@ -491,7 +491,7 @@ fn of_write(refusal: &WriteRefusal) -> String {
             of_unseen(change)
         ),
         WriteCause::OwnChange(Change { operation, at, .. }) => format!(
-            "this run changed {resource} at {at} ({operation}), and this write may come from an earlier copy; {REREAD}. \
+            "this run changed {resource} at {at} ({operation}), and this write may come from an earlier read; {REREAD}. \
              Tasks that edit one object in parallel need `retry_on_conflict`, or their own runs"
         ),
         WriteCause::SameBody(run) => format!(

@@ -30,7 +30,7 @@ pub const ENDINGS: &[&str] = &[
     "tokendigest",
     "tokenhash",
 ];
-/// The exceptions to those: tokens that mark a position in a list or identify a request, and give no access.
+/// The exceptions to those: tokens that indicate a position in a list or identify a request, and give no access.
 pub const PUBLIC_ENDINGS: &[&str] = &[
     "backwardtoken",
     "clientrequesttoken",

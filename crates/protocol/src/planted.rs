@@ -38,7 +38,7 @@ pub enum Bug {
     /// A target checks only the high-water marks of the written scope.
     GuardChecksWrittenScopeOnly,
     /// A target on SQLite checks and raises high-water marks outside the write's transaction.
-    MarksOutsideTransaction,
+    FencesOutsideTransaction,
     /// A running operation can be started again.
     SecondExecutor,
     /// Each attempt at a job starts with an empty history.
@@ -58,7 +58,7 @@ impl Bug {
         Self::QueueOvertaking,
         Self::SnapshotForgetsCounter,
         Self::GuardChecksWrittenScopeOnly,
-        Self::MarksOutsideTransaction,
+        Self::FencesOutsideTransaction,
         Self::SecondExecutor,
         Self::TakeoverForgetsHistory,
         Self::PoolMemberTwice,
@@ -76,7 +76,7 @@ impl Bug {
             Self::QueueOvertaking => "queue-overtaking",
             Self::SnapshotForgetsCounter => "snapshot-forgets-counter",
             Self::GuardChecksWrittenScopeOnly => "guard-checks-written-scope-only",
-            Self::MarksOutsideTransaction => "marks-outside-transaction",
+            Self::FencesOutsideTransaction => "fences-outside-transaction",
             Self::SecondExecutor => "second-executor",
             Self::TakeoverForgetsHistory => "takeover-forgets-history",
             Self::PoolMemberTwice => "pool-member-twice",
@@ -99,7 +99,7 @@ pub enum WriteBug {
     DeliveredOnReport = 128,
     /// A repeatable write is resent after it has settled and another write has followed.
     ResendAfterLaterWrite,
-    /// A successful resend ends the hold, although the earlier copy may still land.
+    /// A successful resend ends the hold, although the earlier send may still land.
     NoHoldAfterResend,
     /// The settling time starts when the lease ends, although the gateway may still be sending.
     SettleWhileSending,

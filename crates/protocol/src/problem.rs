@@ -583,13 +583,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_429_503_and_the_marked_codes_are_retryable() {
+    fn only_429_503_and_the_flagged_codes_are_retryable() {
         for code in ErrorCode::ALL {
-            let marked = matches!(
+            let flagged = matches!(
                 code,
                 ErrorCode::WriteSetConflict | ErrorCode::OperationInProgress | ErrorCode::ApprovalPending
             );
-            assert_eq!(code.retryable(), matches!(code.status(), 429 | 503) || marked, "{code}");
+            assert_eq!(code.retryable(), matches!(code.status(), 429 | 503) || flagged, "{code}");
         }
     }
 

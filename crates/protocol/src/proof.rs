@@ -7,7 +7,7 @@
 pub enum Effect {
     /// It has had none.
     None,
-    /// It has had none, but another copy of it may have caused the error, such as one that a proxy has sent.
+    /// It has had none, but another send of it may have caused the error, such as a proxy's retry.
     NoneIfOnlyCopy,
     /// It may have taken effect, or may still do so.
     Unknown,
@@ -19,11 +19,11 @@ pub enum Effect {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an independent column of the table")]
 pub struct Rule {
-    /// The effect of this copy of the write.
+    /// The effect of this send of the write.
     pub effect: Effect,
-    /// Whether the error also holds for the earlier copies. If not, the retry of a lost write keeps its key.
+    /// Whether the error also holds for the earlier sends. If not, the retry of a lost write keeps its key.
     pub covers_earlier: bool,
-    /// Whether the retry keeps the key even if there is no earlier copy.
+    /// Whether the retry keeps the key even if there is no earlier send.
     pub keeps_key: bool,
     /// Whether the error stands for a response that a resend can get.
     pub is_lost: bool,
@@ -34,19 +34,19 @@ pub struct Rule {
 /// What an error proves about a write. If in doubt, choose [`Self::Inconclusive`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
-    /// No copy has taken effect, because the target has looked up the key, or rejects every such request.
+    /// No send has taken effect, because the target has looked up the key, or rejects every such request.
     Rejected,
-    /// No copy has taken effect, and the write can continue under its key.
+    /// No send has taken effect, and the write can continue under its key.
     Pending,
-    /// This copy was rejected, perhaps before the target has looked up the key.
+    /// This send was rejected, perhaps before the target has looked up the key.
     NotAdmitted,
     /// Like [`Self::Unavailable`], for a cause that usually ends soon.
     Deferred,
-    /// This copy was not executed, but an operation may already have its key.
+    /// This send was not executed, but an operation may already have its key.
     Unavailable,
-    /// This copy was rolled back, perhaps because another holds its locks.
+    /// This send was rolled back, perhaps because another holds its locks.
     Busy,
-    /// A copy, or another write of the resource, is being executed.
+    /// A send, or another write of the resource, is being executed.
     InProgress,
     /// The outcome is unknown, and a resend can show it.
     Lost,

@@ -11,11 +11,11 @@ pub const ORIGIN: &str = "ringfence-origin";
 pub const LOCK_TTL: &str = "ringfence-lock-ttl-ms";
 /// The response header with the lease of that lock.
 pub const LOCK_LEASE: &str = "ringfence-lease";
-/// The response header that marks a write whose retry only its own run can send.
+/// The response header that identifies a write whose retry only its own run can send.
 pub const RUN_ONLY: &str = "ringfence-run-only";
-/// The response header that marks a request which belongs to no upstream, although its host does.
+/// The response header that identifies a request which belongs to no upstream, although its host does.
 pub const NOT_SERVED: &str = "ringfence-not-served";
-/// The response header that marks a request which was not sent, because the gateway is stopping.
+/// The response header that identifies a request which was not sent, because the gateway is stopping.
 pub const STOPPING: &str = "ringfence-stopping";
 /// The response header with the percent-encoded text of an error, because the body is in the client's format or absent.
 pub const DETAIL: &str = "ringfence-detail";

@@ -41,7 +41,7 @@ impl Fragments {
     }
 
     /// Adds a [`Problem`] to a request whose target was cut. A GET passes, since Python's urllib sends its fragment to a proxy.
-    pub fn mark<B>(&self, request: &mut Request<B>) {
+    pub fn tag<B>(&self, request: &mut Request<B>) {
         let targets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_own =
             |target: &Vec<u8>| http::Uri::try_from(target.as_slice()).is_ok_and(|uri| uri == *request.uri());
@@ -125,7 +125,7 @@ mod tests {
         let mut watched = Fragments::default().watch(());
         reads.into_iter().for_each(|bytes| watched.scan(bytes));
         let mut request = Request::delete("/dir/").body(()).unwrap();
-        watched.fragments.mark(&mut request);
+        watched.fragments.tag(&mut request);
         request.extensions().get::<Problem>().is_some()
     }
 

@@ -7,7 +7,7 @@ use crate::postgres as server;
 use cluster::Cluster;
 use ringfence_guard::{
     Admitted, Attempt, Command, Expected, Expiry, FenceState, Guard, KnownIncarnation, MemoryStore,
-    ModeMarks, Preconditions, Request, ScopeMarks, WriteResponse, decide,
+    ModeFences, Preconditions, Request, ScopeFences, WriteResponse, decide,
     postgres::{self, FencedUpdate, Prepared, migrate},
     protocol::{Mode, idempotency::IdempotencyKey},
 };
@@ -95,10 +95,10 @@ pub fn in_memory() -> [Cost; 4] {
     let claims = cluster.claims(5, &[("docs/1", Mode::Exclusive)]);
     let seen = FenceState {
         known: KnownIncarnation { incarnation: claims.inc, witness: claims.fence },
-        entries: vec![ScopeMarks {
+        entries: vec![ScopeFences {
             scope: claims.scopes[0].s.clone(),
             mode: Mode::Exclusive,
-            marks: ModeMarks::of(Mode::Exclusive, claims.fence),
+            fences: ModeFences::of(Mode::Exclusive, claims.fence),
         }],
         end: None,
     };

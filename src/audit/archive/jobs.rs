@@ -5,14 +5,14 @@ use super::{
 };
 use crate::audit::FindError;
 use ringfence_core::{JobQuery, OperationFilter};
-use ringfence_protocol::{OperationId, RunId, Tenant, api::AssignedJob};
+use ringfence_protocol::{OperationId, RunId, Tenant, api::JobDetails};
 use std::{ops::Range, sync::Arc, time::Duration};
 
 const INDEX_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Archive {
     /// Reads one of a job's records: the job as a list shows it if the record is the last, and a part of its content.
-    pub(crate) async fn read_job(&self, number: u64) -> Result<(Option<AssignedJob>, Vec<u8>), FindError> {
+    pub(crate) async fn read_job(&self, number: u64) -> Result<(Option<JobDetails>, Vec<u8>), FindError> {
         let record = self.view(number).await?.search(move |search| stored::read(search, number)).await?;
         match record.map(|record| record.content) {
             Some(Content::Job { view, bytes }) => Ok((view.map(|view| *view), bytes)),

@@ -15,7 +15,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Interval between compactions, and between attempts to open the index.
+/// Interval between compactions, and between tries to open the index.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the number of new records that triggers indexing. In a busy cluster their entries are still cached, so no
@@ -28,7 +28,7 @@ fn batch_records() -> u64 {
 const SEGMENTS_PER_FLUSH: u64 = 64;
 
 /// After a restart, the state retains expired records until it has replayed their expiry.
-const ATTEMPTS_BEFORE_REPORT: u64 = 20;
+const TRIES_BEFORE_REPORT: u64 = 20;
 
 /// Maximum number of queued lookups. Further requests wait.
 const QUEUE_CAPACITY: usize = 1024;
@@ -158,14 +158,14 @@ impl Archive {
         }
         .map_err(io::Error::other)?;
 
-        let mut attempts = 0_u64;
+        let mut tries = 0_u64;
         loop {
             let view = self.journal.view().ok_or_else(|| io::Error::other("the archive is not open"))?;
             if view.reaches_back_to(first_retained()) {
                 return Ok(view);
             }
-            attempts += 1;
-            if attempts == ATTEMPTS_BEFORE_REPORT {
+            tries += 1;
+            if tries == TRIES_BEFORE_REPORT {
                 tracing::error!(
                     directory = %view.reader.directory().display(),
                     "the oldest segments of the archive are missing, so this node rejects requests with idempotency \

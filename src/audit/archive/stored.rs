@@ -17,7 +17,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     OperationId, OperationState, Reason, ResourceId, RunId, Tenant,
-    api::{AssignedJob, JobFilter, Operation},
+    api::{JobDetails, JobFilter, Operation},
     name::BusinessKey,
 };
 
@@ -34,7 +34,7 @@ pub(super) struct Record {
 
 pub(super) enum Content {
     Operation(Box<Operation>),
-    Job { view: Option<Box<AssignedJob>>, bytes: Vec<u8> },
+    Job { view: Option<Box<JobDetails>>, bytes: Vec<u8> },
 }
 
 impl Record {

@@ -100,7 +100,7 @@ pub(crate) fn write_archive(
     for record in records {
         journal.append_operation(&shared, log_index, &record?).map_err(io::Error::other)?;
     }
-    journal.mark_entry_complete();
+    journal.complete_entry();
     journal.checkpoint(&shared, log_index).map_err(io::Error::other)?;
     Ok(journal.size())
 }

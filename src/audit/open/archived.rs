@@ -20,7 +20,7 @@ impl OpenJournal {
         for operation in &ended.operations {
             self.append_operation(shared, ended.log_index, &encode(operation))?;
         }
-        self.mark_entry_complete();
+        self.complete_entry();
         self.forgotten = self.forgotten.max(ended.forgotten);
         Ok(())
     }

@@ -51,7 +51,7 @@ pub(super) struct OpenJournal {
     trail: ChainHistory,
     /// The segments that were active at the last two snapshots. A peer that installs one of these snapshots
     /// needs at least one record from before it to find its position in the journal.
-    marked: [u64; 2],
+    noted: [u64; 2],
     /// The retention limits.
     keep: Option<JournalRetention>,
     /// The oldest segment, once scanned, and its retention class deadline in Unix milliseconds.
@@ -112,7 +112,7 @@ impl OpenJournal {
             lookup: Arc::default(),
             added: Vec::new(),
             trail: ChainHistory::default(),
-            marked: [0; 2],
+            noted: [0; 2],
             keep: config.keep,
             held: None,
             forgotten: 0,
@@ -209,7 +209,7 @@ impl OpenJournal {
             self.check_tree_head(shared, &signed);
             let link = self.chain.next(|_, _| Body::Head(signed));
             self.add(shared, log_index, &link, &link.encode(), IndexKeys::new())?;
-            self.mark_entry_complete();
+            self.complete_entry();
             return Ok(());
         }
 
@@ -232,12 +232,12 @@ impl OpenJournal {
         buffers.records.shrink_to(MAX_BUFFERED_RECORDS);
         self.buffers = buffers;
 
-        self.mark_entry_complete();
+        self.complete_entry();
         Ok(())
     }
 
-    /// Marks all entries so far as completely recorded.
-    pub(super) fn mark_entry_complete(&mut self) {
+    /// Notes that all entries so far are completely recorded.
+    pub(super) fn complete_entry(&mut self) {
         self.whole = self.files.position();
     }
 
@@ -255,7 +255,7 @@ impl OpenJournal {
     ) -> Result<bool, JournalError> {
         let Ok(link) = self.chain.read_next(encoded) else { return Ok(false) };
         if log_index > self.entry {
-            self.mark_entry_complete();
+            self.complete_entry();
         }
         let keys = keys_of(encoded, &self.cipher);
         self.add(shared, log_index, &link, encoded, keys).map(|()| true)
@@ -305,7 +305,7 @@ impl OpenJournal {
         self.leaving.clear();
         (self.trail, self.held) = (ChainHistory::default(), None);
         self.register_segment();
-        self.mark_entry_complete();
+        self.complete_entry();
         Ok(true)
     }
 
@@ -357,13 +357,13 @@ impl OpenJournal {
     /// Records the active segment before a snapshot is written.
     pub(super) fn record_snapshot(&mut self) {
         let now = self.files.position().map_or(0, |place| place.segment);
-        self.marked = [self.marked[1], now];
+        self.noted = [self.noted[1], now];
     }
 
     /// Returns whether a segment is no longer needed to resume from a snapshot, either by a peer or after a
     /// restart.
     fn is_unneeded_for_recovery(&self, number: u64) -> bool {
-        number + 1 < self.marked[0] && self.settled.place.is_some_and(|place| number < place.segment)
+        number + 1 < self.noted[0] && self.settled.place.is_some_and(|place| number < place.segment)
     }
 
     fn save_position(&mut self, shared: &Shared, log_index: u64) -> Result<(), JournalError> {

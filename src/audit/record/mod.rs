@@ -237,7 +237,7 @@ pub(super) fn records<'a>(
         Request::Retain(retention) => records.push(retention_record(at, &came, retention.days())),
         Request::Tick
         | Request::ExpireArchived(_)
-        | Request::RenewArchivedJob(_)
+        | Request::RefreshArchivedJob(_)
         | Request::AdvanceWebhook(..)
         | Request::Attend(_)
         | Request::Absent(_)

@@ -258,7 +258,7 @@ fn restarting_the_journal_from_a_peer_segment_is_crash_safe() {
 }
 
 #[test]
-fn wrong_key_is_rejected_and_lost_journal_is_marked_for_fetching() {
+fn wrong_key_is_rejected_and_lost_journal_is_flagged_for_fetching() {
     let directory = tempfile::tempdir().unwrap();
     let audit = directory.path().join("audit");
     let journal = open(&audit, None);
@@ -539,7 +539,7 @@ fn snapshots(journal: &Journal) {
 }
 
 #[test]
-fn fetch_of_removed_records_is_empty_and_not_marked_complete() {
+fn fetch_of_removed_records_is_empty_and_not_flagged_complete() {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let one = without_first_segment(directories[0].path());
     let late = open(directories[1].path(), None);

@@ -106,7 +106,7 @@ impl Layout {
         let token = keygen::new_operator_token();
         write_private(&dir.join(TOKEN_FILE), token.as_bytes())?;
         token_access::record_creator(dir)?;
-        // Written last, because this file marks the directory as complete.
+        // Written last, because this file identifies the directory as complete.
         write_private(&dir.join(LAYOUT_FILE), &serde_json::to_vec_pretty(&layout)?)?;
         Ok(layout)
     }

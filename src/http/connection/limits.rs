@@ -92,12 +92,12 @@ impl ConnectionState {
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Marks the connection as blocked on a client action.
+    /// Records the connection as blocked on a client action.
     pub(crate) fn set_blocked(&self, what: ClientWait, since: Instant) {
         self.change(|waits| waits.for_client = Some((what, since)));
     }
 
-    /// Marks the connection as processing a request.
+    /// Records the connection as processing a request.
     pub(crate) fn set_busy(&self) {
         self.change(|waits| waits.for_client = None);
     }

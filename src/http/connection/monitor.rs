@@ -168,7 +168,7 @@ impl Drop for RequestBody {
     }
 }
 
-/// A response body that marks its request as finished when dropped.
+/// A response body that records its request as finished when dropped.
 pub(crate) struct ResponseBody {
     body: Body,
     /// Unsent remainder of the last frame.

@@ -156,7 +156,7 @@ impl Call {
         self.prefers_async
     }
 
-    /// Marks the request as waiting, which releases its permit and extends its deadline by `limit`.
+    /// Records the request as waiting, which releases its permit and extends its deadline by `limit`.
     pub(crate) fn start_waiting(&self, limit: Duration) {
         self.entry.progress.start_waiting(limit);
     }
@@ -176,7 +176,7 @@ impl Call {
 
     /// Changes the membership or leader. The change may take effect even if the future is dropped.
     pub(crate) async fn change_members(&self, change: MemberChange) -> Result<ChangeProgress, ApiError> {
-        self.entry.progress.mark_proposed();
+        self.entry.progress.note_proposed();
         Ok(self.app.consensus.change_members(change).await?)
     }
 
@@ -259,7 +259,7 @@ impl Call {
         let is_keyed = key.is_some();
         let request_id = (!is_renewal(&operation)).then(|| self.entry.id.clone());
         let request = ClientRequest { actor, key, operation, request_id, lookup: None };
-        self.entry.progress.mark_proposed();
+        self.entry.progress.note_proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
         let done = reply.map_err(|refusal| self.refused(refusal).at(index))?;
         if matches!(&done.reply, Reply::Lease(granted) if !granted.required_approvals.is_empty()) {

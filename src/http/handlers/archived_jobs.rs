@@ -14,7 +14,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     RunId, Tenant,
-    api::{AssignedJob, Run, RunState},
+    api::{JobDetails, Run, RunState},
 };
 use std::ops::ControlFlow;
 
@@ -75,7 +75,7 @@ impl JobReader<'_> {
     }
 
     /// Returns an archived job without its history, unless it has a later ID.
-    async fn latest_view(&mut self, id: RunId) -> Result<Option<AssignedJob>, ApiError> {
+    async fn latest_view(&mut self, id: RunId) -> Result<Option<JobDetails>, ApiError> {
         let Some(location) = self.locate(id.into()).await?.filter(|it| !it.is_in_memory) else {
             return Ok(None);
         };
@@ -156,9 +156,9 @@ impl JobReader<'_> {
         &mut self,
         query: &JobQuery,
         page: &PageRequest<RunId>,
-    ) -> Result<Vec<AssignedJob>, ApiError> {
+    ) -> Result<Vec<JobDetails>, ApiError> {
         let (mut jobs, mut after) = (Vec::new(), page.after);
-        let is_wanted = |job: &AssignedJob| {
+        let is_wanted = |job: &JobDetails| {
             query.state.is_none_or(|filter| filter.matches(job))
                 && query.job.as_ref().is_none_or(|name| job.job == *name)
         };
@@ -182,14 +182,14 @@ pub(super) async fn read_state<T>(
     id: RunId,
     read: impl Fn(&State, &Subject, Now) -> Result<T, Refusal>,
 ) -> Result<(T, u64), ApiError> {
-    let attempt = call.read(consistency, |state, subject, now| {
+    let read = call.read(consistency, |state, subject, now| {
         Ok(match state.missing_job_key(id) {
             None => ControlFlow::Break(read(state, subject, now)?),
             Some(_) => ControlFlow::Continue((Box::new(state.clone()), subject.clone(), now)),
         })
     });
 
-    match attempt.await? {
+    match read.await? {
         (ControlFlow::Break(value), index) => Ok((value, index)),
         (ControlFlow::Continue((state, subject, now)), index) => {
             let mut reader =
@@ -206,7 +206,7 @@ pub(super) async fn list(
     call: &Call,
     query: &JobQuery,
     page: &PageRequest<RunId>,
-) -> Result<(Vec<AssignedJob>, u64), ApiError> {
+) -> Result<(Vec<JobDetails>, u64), ApiError> {
     let (wanted, after, limit) = (query.clone(), page.after, page.fetch_limit());
     let read = call.read_offloaded(Consistency::Linearizable, move |state, subject, now| {
         let jobs = state.read_jobs(subject, &wanted, after, limit, now)?;

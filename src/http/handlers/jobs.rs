@@ -25,7 +25,7 @@ use ringfence_core::{
 use ringfence_protocol::{
     ApprovalId, LeaseId, Reason, RunId,
     api::{
-        AssignedJob, Assignment, ContinueAssignment, CreateAssignment, FinishAssignment, HistoryUpdate, Page,
+        Assignment, ContinueAssignment, CreateAssignment, FinishAssignment, HistoryUpdate, JobDetails, Page,
         PauseAssignment, ResolveStep, Run, TakeAssignment, UpdateHistory,
     },
 };
@@ -114,7 +114,7 @@ async fn reserve(
     call.wants_grant = false;
     let mut attachment = waiter.map(|reservation| call.app.consensus.register_waiter(reservation));
     let written = call.write_without_key(RequestKind::Job(Box::new(request))).await;
-    attachment.iter_mut().for_each(WaiterHandle::mark_responded);
+    attachment.iter_mut().for_each(WaiterHandle::note_responded);
     let written = written?;
     if let Reply::Waiting(waiting) = written.reply {
         if call.polls_in_batches {
@@ -250,10 +250,10 @@ pub(crate) async fn pause(
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
 }
 
-/// Mark a step as done, or as to be run again.
+/// Record a step as done, or as to be run again.
 ///
 /// The request needs an idempotency key, and is rejected while a worker holds the job. A step can run again only once no
-/// copy of its write can take effect.
+/// send of its write can take effect.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/resolve", operation_id = "resolve_step", tag = "leases",
     params(("assignment" = RunId, Path, description = "Job ID.")),
     request_body = ResolveStep,
@@ -289,7 +289,7 @@ pub(crate) async fn update_history(
 /// A run sees only the history of its own job, and a worker those of the jobs that are meant for it.
 #[utoipa::path(get, path = "/v1/assignments/{assignment}", operation_id = "get_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Job ID.")),
-    responses((status = 200, body = AssignedJob, description = "The job.")))]
+    responses((status = 200, body = JobDetails, description = "The job.")))]
 pub(crate) async fn show(call: Call, path::Id(job_id): path::Id<RunId>) -> Result<EncodedResponse, ApiError> {
     let read = archived_jobs::read_state(&call, Consistency::Linearizable, job_id, |state, subject, now| {
         let mut job = state.read_job(subject, job_id)?;
@@ -323,7 +323,7 @@ impl utoipa::PartialSchema for StateFilter {
     ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
     ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page.")),
-    responses((status = 200, body = Page<AssignedJob>, description = "A page of results.")))]
+    responses((status = 200, body = Page<JobDetails>, description = "A page of results.")))]
 pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let query = JobQuery {

@@ -67,7 +67,7 @@ pub(crate) async fn acquire(
         }),
     };
     let written = call.write(operation).await;
-    attachment.iter_mut().for_each(WaiterHandle::mark_responded);
+    attachment.iter_mut().for_each(WaiterHandle::note_responded);
     let WriteOutcome { reply, index, replayed } = written?;
 
     if let Reply::Lease(granted) = reply {

@@ -269,7 +269,7 @@ fn describe_requests() {
     );
     describe_counter!(
         "ringfence_webhook_deliveries_total",
-        "Webhook delivery attempts, by webhook and outcome: `delivered`, `failed` (will be retried) or `expired`."
+        "Webhook requests, by webhook and outcome: `delivered`, `failed` (will be retried) or `expired`."
     );
     describe_gauge!(
         "ringfence_webhook_pending",
@@ -277,7 +277,7 @@ fn describe_requests() {
     );
     describe_gauge!(
         "ringfence_webhook_failing",
-        "Undelivered messages of each webhook on the leader whose last attempt failed."
+        "Undelivered messages of each webhook on the leader whose last request failed."
     );
     describe_gauge!(
         "ringfence_shared_settings_hash",

@@ -224,7 +224,7 @@ pub(crate) async fn cancel(
     write(&call, OperationRequest::Cancel { operation }).await
 }
 
-/// Mark an operation's outcome as unknown.
+/// Record an operation's outcome as unknown.
 #[utoipa::path(post, path = "/v1/operations/{operation}/unknown", operation_id = "doubt_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
     request_body = Option<DoubtOperation>,

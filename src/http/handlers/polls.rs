@@ -200,8 +200,8 @@ async fn wait_for_any(
             () = call.app.draining.cancelled() => {}
         }
     }
-    handles.iter_mut().for_each(WaiterHandle::mark_responded);
-    open.mark_responded();
+    handles.iter_mut().for_each(WaiterHandle::note_responded);
+    open.note_responded();
 
     if outcome? == Some(WaitOutcome::Lost) {
         return Err(Unavailable::NoLeader.into());

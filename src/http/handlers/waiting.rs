@@ -113,7 +113,7 @@ fn ended_lease(call: &Call, lease: LeaseId, error: ApiError) -> Result<WaitResul
 
 /// Keeps a lease that has just been queued in its position until its client's first batched poll.
 pub(super) fn expect_batched_poll(call: &Call, lease: LeaseId) {
-    call.app.consensus.open_wait(vec![lease], Polling::Batched).mark_responded();
+    call.app.consensus.open_wait(vec![lease], Polling::Batched).note_responded();
 }
 
 pub(super) async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
@@ -140,8 +140,8 @@ async fn wait_for_outcome(
         settled = timeout(limit, attachment.settled()) => settled.ok(),
         () = call.app.draining.cancelled() => None,
     };
-    attachment.mark_responded();
-    open.mark_responded();
+    attachment.note_responded();
+    open.note_responded();
     settled
 }
 

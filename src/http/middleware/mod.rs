@@ -76,8 +76,8 @@ struct RequestPermit {
 }
 
 impl Progress {
-    /// Marks the request as proposed, after which it may take effect.
-    pub(crate) fn mark_proposed(&self) {
+    /// Records the request as proposed, after which it may take effect.
+    pub(crate) fn note_proposed(&self) {
         self.proposed.store(true, Ordering::Relaxed);
     }
 
@@ -364,7 +364,7 @@ mod tests {
         let progress = Progress::default();
         let response = with_deadline(std::future::pending(), &progress).await;
         assert_eq!(code(&response), ErrorCode::Overloaded);
-        progress.mark_proposed();
+        progress.note_proposed();
         let response = with_deadline(std::future::pending(), &progress).await;
         assert_eq!(code(&response), ErrorCode::OutcomeUncertain);
     }

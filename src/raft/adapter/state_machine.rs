@@ -209,7 +209,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         | Request::SkipFences
         | Request::AdvanceFences
         | Request::ExpireArchived(_)
-        | Request::RenewArchivedJob(_)
+        | Request::RefreshArchivedJob(_)
         | Request::AdvanceWebhook(..)
         | Request::Renewals(_)
         | Request::Retain(_) => None,

@@ -183,8 +183,8 @@ pub(crate) async fn retry_while_disk_full<T: Send + 'static>(
 ) -> io::Result<T> {
     let write = Arc::new(write);
     loop {
-        let (attempt, store) = (Arc::clone(&write), Arc::clone(snapshots));
-        let written = in_background("snapshot", move || attempt(&store)).await?;
+        let (write_snapshot, store) = (Arc::clone(&write), Arc::clone(snapshots));
+        let written = in_background("snapshot", move || write_snapshot(&store)).await?;
         match written {
             Err(error @ SnapshotError::DiskFull { .. }) => {
                 metrics::counter!("ringfence_snapshot_failures_total").increment(1);

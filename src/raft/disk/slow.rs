@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_fsync_marks_the_disk_as_hung() {
+    fn unfinished_fsync_records_the_disk_as_hung() {
         let judged = SlowSyncDetector::new(LIMIT);
         assert!(!judged.is_hung(None));
         assert!(!judged.is_hung(Some(4 * LIMIT)));

@@ -36,7 +36,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Interval between attempts. A dying process can still accept a connection, and a voter can notice the crash late.
+/// Interval between tries. A dying process can still accept a connection, and a voter can notice the crash late.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// This node's evidence that the leader has crashed.
@@ -119,7 +119,7 @@ async fn wins_pre_vote(shared: &Shared, vote: Vote, leader: u64, limit: Duration
     let others: BTreeSet<u64> =
         configs.iter().flatten().copied().filter(|node| ![me, leader].contains(node)).collect();
     let ask = async |node| {
-        // The flag marks this kind of pre-vote.
+        // The flag indicates this kind of pre-vote.
         let request = VoteRequest {
             vote: Vote::new(vote.leader_id.term + 1, me),
             last_log_id: last_log_id(shared),

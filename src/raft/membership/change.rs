@@ -120,7 +120,7 @@ impl MembershipManager {
                     self.shared.raft.append_membership(joint, EntryPayload::Blank, [unchanged]).await,
                 )?;
             }
-            // An earlier attempt at this change was interrupted.
+            // An earlier try at this change was interrupted.
             [.., next] if next.contains(&id) == votes => {}
             _ => return Err(MembersError::InProgress),
         }
@@ -222,7 +222,7 @@ impl MembershipManager {
         let welcome = probe_once(&self.shared.local_identity.transport, &local, id, &peer)
             .await
             .map_err(|error| unfit(error.to_string()))?;
-        // A node may already have the current incarnation from an interrupted attempt to add it.
+        // A node may already have the current incarnation from an interrupted try to add it.
         if welcome.identity.is_some_and(|theirs| Some(theirs) != local.identity) {
             let reason = "the node belongs to another cluster or an earlier incarnation of this one; give it an \
                  empty data directory";

@@ -33,7 +33,7 @@ impl Consensus {
                 Ok(_) if founder == at_start.node && self.journal().is_keyless() => {
                     return Err(BootstrapError::NoAuditKey);
                 }
-                // An identity from an interrupted attempt is known to no other node, so it is replaced.
+                // An identity from an interrupted try is known to no other node, so it is replaced.
                 Ok(welcomes) if founder == at_start.node => {
                     let identity = new_cluster_identity();
                     tracing::info!(cluster = %identity.cluster, "all initial members are empty; forming a new cluster");

@@ -185,8 +185,8 @@ async fn record_divergence(found: &DivergenceMarker, data_dir: PathBuf) {
         crate::storage::RECOVERY_ADVICE
     );
     let marker = found.clone();
-    let marked = blocking(move || marker.mark(&data_dir)).await;
-    if let Err(error) = marked.and_then(|marked| marked) {
-        tracing::error!(%error, "failed to mark the data directory as diverged; do not restart this node");
+    let flagged = blocking(move || marker.flag(&data_dir)).await;
+    if let Err(error) = flagged.and_then(|flagged| flagged) {
+        tracing::error!(%error, "failed to flag the data directory as diverged; do not restart this node");
     }
 }

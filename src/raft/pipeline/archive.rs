@@ -4,7 +4,7 @@ use crate::{
     raft::{Unavailable, consensus::Consensus, peer_status::refusals::Work},
 };
 use ringfence_core::{
-    Actor, ArchiveLookup, ClientRequest, ExpiredEntries, JobRenewal, JobRequest, LookupKey, OperationRefusal,
+    Actor, ArchiveLookup, ClientRequest, ExpiredEntries, JobRefresh, JobRequest, LookupKey, OperationRefusal,
     Refusal, Request, RequestKind, Success,
 };
 use ringfence_protocol::{ErrorCode, RunId, refusal::JobRefusal};
@@ -19,7 +19,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 const LOOKUP_TEST_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of operations that one log entry expires.
 const EXPIRY_BATCH: u64 = 1000;
-/// Another node, or the leader's renewal, can move a job while this node loads it.
+/// Another node, or the leader's refresh, can move a job while this node loads it.
 const MAX_JOB_LOADS: usize = 2;
 
 impl Consensus {
@@ -29,7 +29,7 @@ impl Consensus {
     /// # Errors
     /// Returns [`Unavailable`], whose variant indicates whether the request may have been applied.
     pub async fn propose(&self, client: ClientRequest) -> Result<Proposed, Unavailable> {
-        if let Some(proposed) = self.propose_renewal(&client).await {
+        if let Some(proposed) = self.propose_refresh(&client).await {
             return proposed;
         }
         let work = Work::of(&client.operation);
@@ -119,7 +119,7 @@ impl Consensus {
     }
 
     /// Moves a paused or stuck job to the end of the archive. Returns whether that has succeeded.
-    async fn renew_job(&self, id: RunId) -> Result<bool, FindError> {
+    async fn refresh_job(&self, id: RunId) -> Result<bool, FindError> {
         let propose = async |part| {
             let (is_needed, numbers) =
                 self.read(|state, _| (state.needs_lookup(id.into()), state.uncached_numbers()));
@@ -128,7 +128,7 @@ impl Consensus {
             } else {
                 ArchiveLookup::default()
             };
-            let request = Request::RenewArchivedJob(Box::new(JobRenewal { id, lookup, part }));
+            let request = Request::RefreshArchivedJob(Box::new(JobRefresh { id, lookup, part }));
             Ok::<_, FindError>(self.propose_with_retry(&request).await)
         };
 
@@ -140,7 +140,7 @@ impl Consensus {
                 }
             }
         }
-        Ok(self.read(|state, _| state.job_to_renew() != Some(id)))
+        Ok(self.read(|state, _| state.job_to_refresh() != Some(id)))
     }
 
     /// Proposes the expiry of the oldest operations that are only on disk. Returns whether more may be due.
@@ -148,8 +148,8 @@ impl Consensus {
         if self.shared().ready_term().is_none() {
             return Ok(false);
         }
-        if let Some(id) = self.read(|state, _| state.job_to_renew()) {
-            return Box::pin(self.renew_job(id)).await;
+        if let Some(id) = self.read(|state, _| state.job_to_refresh()) {
+            return Box::pin(self.refresh_job(id)).await;
         }
 
         let (numbers, cutoff_ms) =

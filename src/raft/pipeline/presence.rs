@@ -136,7 +136,7 @@ impl Clients {
 }
 
 impl OpenWait {
-    pub(crate) const fn mark_responded(&mut self) {
+    pub(crate) const fn note_responded(&mut self) {
         self.has_responded = true;
     }
 }
@@ -245,7 +245,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_batched_waiter_outlasts_its_poll_but_is_then_not_granted() {
         let clients = Arc::new(Clients::default());
-        clients.open(vec![LEASE], Polling::Batched, false).mark_responded();
+        clients.open(vec![LEASE], Polling::Batched, false).note_responded();
         assert_eq!(
             [0, 999, 1000, 4499, 4500].map(|ms| connected_after(&clients, ms)),
             [Some(true), Some(true), Some(false), Some(false), None]

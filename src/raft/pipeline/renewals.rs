@@ -29,7 +29,7 @@ impl Renewals {
 
 impl Consensus {
     /// Proposes a request with others if it is a single renewal. Returns `None` if it must be proposed alone.
-    pub(super) async fn propose_renewal(&self, request: &ClientRequest) -> Option<Proposed> {
+    pub(super) async fn propose_refresh(&self, request: &ClientRequest) -> Option<Proposed> {
         let renewal = Renewal::of(request).filter(|renewal| {
             self.read(|state, _| {
                 state.entries_of(renewal.lease).is_some_and(|entries| entries <= MAX_ENTRIES)

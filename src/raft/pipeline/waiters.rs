@@ -159,9 +159,9 @@ impl WaiterRegistry {
 }
 
 impl WaiterHandle {
-    /// Marks the waiter as having received a response, so that dropping this handle does not report a
+    /// Records the waiter as having received a response, so that dropping this handle does not report a
     /// disconnect.
-    pub fn mark_responded(&mut self) {
+    pub fn note_responded(&mut self) {
         self.has_responded = true;
     }
 
@@ -316,7 +316,7 @@ mod tests {
         let waits = Arc::new(WaiterRegistry::default());
         let [responded, back, gone] = [1, 2, 3].map(LeaseId::from_bits);
         let mut first = waits.register(responded);
-        first.mark_responded();
+        first.note_responded();
         drop((first, waits.register(back), waits.register(gone)));
         let _still_there = waits.register(back);
         assert_eq!(waits.next_disconnected().await, [gone]);

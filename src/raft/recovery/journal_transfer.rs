@@ -31,8 +31,8 @@ use tokio::sync::oneshot;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry delay if no peer has the missing records.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Number of failed attempts between warnings.
-const ATTEMPTS_PER_WARNING: u64 = 120;
+/// Number of failed tries between warnings.
+const TRIES_PER_WARNING: u64 = 120;
 
 /// The subdirectory of the data directory that holds the audit journal.
 pub(crate) const AUDIT: &str = "audit";
@@ -178,7 +178,7 @@ pub(crate) async fn fetch(shared: Arc<Shared>, journals: Journals, which: Journa
         let lacks = *progress.borrow_and_update();
         if let Some(through) = lacks.lacks_through {
             failures += 1;
-            if failures.is_multiple_of(ATTEMPTS_PER_WARNING) {
+            if failures.is_multiple_of(TRIES_PER_WARNING) {
                 tracing::warn!(
                     records = lacks.size,
                     through,

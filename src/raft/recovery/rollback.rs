@@ -74,11 +74,11 @@ impl Rollbacks {
 }
 
 /// Makes the quarantine survive a restart.
-pub(crate) fn mark(data_dir: &Path, acknowledged: u64) -> io::Result<()> {
+pub(crate) fn flag(data_dir: &Path, acknowledged: u64) -> io::Result<()> {
     let marker = serde_json::json!({"format": 1, "acknowledged_index": acknowledged});
     durable::replace_file(data_dir, MARKER, marker.to_string().as_bytes())
 }
 
-pub(crate) fn is_marked(data_dir: &Path) -> io::Result<bool> {
+pub(crate) fn is_flagged(data_dir: &Path) -> io::Result<bool> {
     data_dir.join(MARKER).try_exists()
 }

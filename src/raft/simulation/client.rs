@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use tokio::time::timeout;
 
 const SCOPES: [&str; 2] = ["svc/a", "svc/b"];
-/// Maximum number of attempts for a request with an unknown outcome.
-const MAX_ATTEMPTS: u32 = 12;
+/// Maximum number of tries for a request with an unknown outcome.
+const MAX_TRIES: u32 = 12;
 
 pub(super) struct Client<'a> {
     pub(super) cluster: &'a Cluster,
@@ -52,7 +52,7 @@ impl Client<'_> {
         let key = RequestKey { key: format!("{:x}", ids::ulid_bits()), fingerprint: [1; 32] };
         let request =
             ClientRequest { actor: self.actor, key: Some(key), operation, request_id: None, lookup: None };
-        for _ in 0..MAX_ATTEMPTS {
+        for _ in 0..MAX_TRIES {
             let response = match self.cluster.any() {
                 Some(node) => timeout(REQUEST_TIMEOUT, node.propose(request.clone())).await,
                 None => Ok(Err(Unavailable::NoLeader)),

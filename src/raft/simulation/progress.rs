@@ -40,12 +40,12 @@ impl<'a> Caller<'a> {
         Self { client, lease: granted.lease.id, preferred: Cell::new(number) }
     }
 
-    /// Turns to the next node after a failure or a quarter of the remaining time, while earlier attempts continue.
-    /// Returns the start of the attempt that succeeded.
-    async fn call(&self, deadline_ms: u64, attempt: impl AsyncFn(&Consensus) -> bool) -> Option<u64> {
+    /// Turns to the next node after a failure or a quarter of the remaining time, while earlier tries continue.
+    /// Returns the start of the try that succeeded.
+    async fn call(&self, deadline_ms: u64, send: impl AsyncFn(&Consensus) -> bool) -> Option<u64> {
         let nodes = self.client.cluster.running();
         let start = async |node: usize, sent_ms: u64| {
-            let is_done = attempt(&nodes[node % nodes.len()]).await;
+            let is_done = send(&nodes[node % nodes.len()]).await;
             pause(if is_done { 0 } else { 50 }).await;
             is_done.then_some((node, sent_ms))
         };

@@ -59,10 +59,10 @@ impl Service {
     }
 
     fn quarantine(&self, acknowledged: u64) -> RaftResponse {
-        // Marked first, so that a node that is seen to be quarantined stays so after a crash. This blocks the thread
+        // Flagged first, so that a node that is seen to be quarantined stays so after a crash. This blocks the thread
         // once, and no request can slip in between.
-        if let Err(error) = rollback::mark(&self.data_dir, acknowledged) {
-            tracing::error!(%error, "failed to mark the data directory as rolled back; do not restart this node");
+        if let Err(error) = rollback::flag(&self.data_dir, acknowledged) {
+            tracing::error!(%error, "failed to flag the data directory as rolled back; do not restart this node");
         }
         self.shared.local_identity.rollbacks.quarantine();
         RaftResponse::Failed(ROLLED_BACK.to_owned())

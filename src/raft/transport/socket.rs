@@ -70,18 +70,18 @@ impl PeerTransport {
 #[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT_MS: u32 = 5000;
 
-/// Delay before the second connection attempt. Doubles with each further one.
+/// Delay before the second connection. Doubles with each further one.
 const INITIAL_REDIAL_DELAY: Duration = Duration::from_millis(150);
 
-/// Connects, and starts further attempts until one ends or the caller cancels. The kernel takes a second to
-/// retransmit a lost SYN, which exceeds the election timeout. Earlier attempts continue, because the link may be slow.
+/// Connects, and starts further connections until one ends or the caller cancels. The kernel takes a second to
+/// retransmit a lost SYN, which exceeds the election timeout. Earlier ones continue, because the link may be slow.
 async fn dial(address: &str) -> io::Result<TcpStream> {
-    let (mut attempts, mut delay) = (FuturesUnordered::new(), INITIAL_REDIAL_DELAY);
+    let (mut connections, mut delay) = (FuturesUnordered::new(), INITIAL_REDIAL_DELAY);
     loop {
-        attempts.push(TcpStream::connect(address));
+        connections.push(TcpStream::connect(address));
         tokio::select! {
             biased;
-            Some(connected) = attempts.next() => return connected,
+            Some(connected) = connections.next() => return connected,
             () = sleep(delay) => delay *= 2,
         }
     }

@@ -69,7 +69,7 @@ struct Try {
     /// Both the key of the write and the ID of the call.
     id: u128,
     reads: Vec<String>,
-    copy: Value,
+    held_read: Value,
     tag: String,
     has_taken_effect: bool,
 }
@@ -80,7 +80,7 @@ struct Client {
     ticket: usize,
     current: Option<Try>,
     is_editing: bool,
-    /// The copy from which each rejected body was first built.
+    /// The read result from which each rejected body was first built.
     rejected: BTreeMap<String, Value>,
     sends_condition: bool,
     tries: usize,
@@ -105,33 +105,34 @@ impl Client {
     }
 
     /// Returns the request line and the body of the write.
-    fn write(&self, copy: &Value) -> (String, Value) {
+    fn write(&self, held_read: &Value) -> (String, Value) {
         let at = |method| format!("{method} /tickets/{}", self.ticket);
         match self.edit {
-            Edit::Increment => {
-                (at("PUT"), json!({"count": copy["count"].as_u64().unwrap() + 1, "status": copy["status"]}))
-            }
+            Edit::Increment => (
+                at("PUT"),
+                json!({"count": held_read["count"].as_u64().unwrap() + 1, "status": held_read["status"]}),
+            ),
             Edit::CloseByPatch => (at("PATCH"), json!({"status": "closed"})),
-            Edit::CloseByPut => (at("PUT"), json!({"count": copy["count"], "status": "closed"})),
+            Edit::CloseByPut => (at("PUT"), json!({"count": held_read["count"], "status": "closed"})),
             Edit::Create => ("POST /tickets".to_owned(), json!({"count": 0, "status": "open"})),
         }
     }
 
     /// Checks a write that has taken effect. `before` is the ticket that it has replaced.
     fn check_effect(&self, current: &Try, before: &Value, body: &Value, team: Team) -> Option<Fault> {
-        let replaces_change_since = |copy: &Value| {
+        let replaces_change_since = |held_read: &Value| {
             let mut members = body.as_object().unwrap().iter();
-            members.any(|(name, value)| before[name] != copy[name] && before[name] != *value)
+            members.any(|(name, value)| before[name] != held_read[name] && before[name] != *value)
         };
         let has_decided_again = self.sends_condition || matches!(team, Team::Calls | Team::CallsOfOneRun);
 
         if current.has_taken_effect {
             Some(Fault::SecondEffect)
-        } else if self.edit != Edit::Create && replaces_change_since(&current.copy) {
+        } else if self.edit != Edit::Create && replaces_change_since(&current.held_read) {
             Some(Fault::LostEdit)
         } else {
-            let first_copy = self.rejected.get(&body.to_string()).filter(|_| !has_decided_again);
-            first_copy.is_some_and(replaces_change_since).then_some(Fault::BlindRetry)
+            let first_read = self.rejected.get(&body.to_string()).filter(|_| !has_decided_again);
+            first_read.is_some_and(replaces_change_since).then_some(Fault::BlindRetry)
         }
     }
 }
@@ -177,14 +178,14 @@ impl World<'_> {
         if let Some(response) = response {
             assert_eq!(response.start, "200", "{}", text(&response.body));
             current.reads.pop();
-            current.copy = serde_json::from_slice(&response.body).unwrap();
+            current.held_read = serde_json::from_slice(&response.body).unwrap();
             current.tag = response.header("etag").unwrap_or_default();
         }
         client.current = Some(current);
     }
 
     async fn write(&mut self, index: usize, client: &mut Client, mut current: Try, loses_response: bool) {
-        let (start, body) = client.write(&current.copy);
+        let (start, body) = client.write(&current.held_read);
         let mut request = Message { start, body: body.to_string().into(), ..Message::default() };
         request.default_header("Content-Type", "application/json");
         request.default_header("Idempotency-Key", &format!("{:032x}", current.id));
@@ -209,7 +210,7 @@ impl World<'_> {
         if response.start == "412" && !current.has_taken_effect {
             assert_eq!(response.header("ringfence-conflict"), None, "{detail}");
             self.counts.rejections += 1;
-            client.rejected.entry(body.to_string()).or_insert(current.copy);
+            client.rejected.entry(body.to_string()).or_insert(current.held_read);
             client.sends_condition |= self.team == Team::Loops && detail.contains("If-Match");
             return;
         }

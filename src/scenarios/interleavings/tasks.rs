@@ -1,6 +1,6 @@
 //! Three tasks append to one note on hand-written routes with default settings, and retry after a rejection.
 //!
-//! A write loses an edit if it succeeds although the note has changed since its task's copy. At level 16 the cluster
+//! A write loses an edit if it succeeds although the note has changed since its task's read result. At level 16 the cluster
 //! checks writes as release 0.1.9 did, so the same schedules also show that the oracle finds such losses.
 use super::{
     fakes::{Fake, fresh, parts},
@@ -81,7 +81,7 @@ const ONE_RUN: Team = Team { name: "one run", shares_run: true, ..OWN_RUNS };
 #[derive(Default)]
 struct Task {
     actions: VecDeque<Action>,
-    copy: Vec<u8>,
+    held_read: Vec<u8>,
     is_retrying: bool,
     edits: usize,
 }
@@ -121,14 +121,14 @@ async fn run_seed(site: &Site<Note>, team: &Team, seed: u64, counts: &mut Counts
                 site.send(run, Message { start: format!("GET /{seed}"), ..Message::default() }).await;
             assert_eq!(response.start, "200");
             if matches!(action, Action::Draft) {
-                task.copy = response.body;
+                task.held_read = response.body;
             }
             has_read_since_write = true;
             continue;
         }
 
-        let is_stale = site.upstream().fake.text != task.copy;
-        let body = [&task.copy[..], format!(" {index}.{}", task.edits).as_bytes()].concat();
+        let is_stale = site.upstream().fake.text != task.held_read;
+        let body = [&task.held_read[..], format!(" {index}.{}", task.edits).as_bytes()].concat();
         let response =
             site.send(run, Message { start: format!("PUT /{seed}"), body, ..Message::default() }).await;
         if response.start == "412" {

@@ -3,7 +3,7 @@
 //! A **group** is one or more consecutive records written with a single fsync.
 //!
 //! ```text
-//! record   header (40) · payload (length) · end mark (8 to 15 bytes 0xE7, up to a multiple of 8)
+//! record   header (40) · payload (length) · trailer (8 to 15 bytes 0xE7, up to a multiple of 8)
 //! header   magic u32 · kind u8 · 0 u8×3 · length u32 · group_left u32 · group u64 · index u64
 //!          · payload CRC u32 · header CRC u32                          (all little-endian)
 //! ```
@@ -14,11 +14,11 @@
 //! - Both checksums are seeded with the log ID and segment number, which invalidates data from another log,
 //!   another segment or an earlier use of the same disk blocks.
 //! - No 512-byte sector of a written group is all zero, which distinguishes written from unwritten sectors
-//!   (see [`super::tail`]). Records start with the magic and end with the end mark, and payloads are XORed
+//!   (see [`super::tail`]). Records start with the magic and end with the trailer, and payloads are XORed
 //!   with an 8-byte mask derived from the log ID. The mask is not encryption: it keeps long runs of zeros
 //!   from looking unwritten, and is unknown to clients that control payloads.
 //!
-//! The end mark is not verified. It carries no data, and a group with valid checksums is complete without it.
+//! The trailer is not verified. It carries no data, and a group with valid checksums is complete without it.
 
 use crate::storage::fields::{u32_at, u64_at};
 
@@ -26,11 +26,11 @@ use crate::storage::fields::{u32_at, u64_at};
 pub(in crate::storage) const RECORD_HEADER: usize = 40;
 /// Records start at multiples of this.
 pub(super) const ALIGNMENT: usize = 8;
-/// Size of a record without payload, in bytes: the header and the shortest end mark.
+/// Size of a record without payload, in bytes: the header and the shortest trailer.
 pub(super) const EMPTY_RECORD: usize = RECORD_HEADER + ALIGNMENT;
 
 const MAGIC: [u8; 4] = *b"RfR1";
-const END_MARK: u8 = 0xE7;
+const TRAILER: u8 = 0xE7;
 
 /// A log record. Payloads are opaque to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,7 +152,7 @@ pub(in crate::storage) struct Codec {
 impl Codec {
     /// The codec for segment `number` of the log `log_id`.
     pub(in crate::storage) fn new(log_id: u64, number: u64) -> Self {
-        let mask = mix(log_id).to_le_bytes().map(|byte| if byte == 0 { END_MARK } else { byte });
+        let mask = mix(log_id).to_le_bytes().map(|byte| if byte == 0 { TRAILER } else { byte });
         let seed = crc32c::crc32c_append(crc32c::crc32c(&log_id.to_le_bytes()), &number.to_le_bytes());
         Self { mask, seed }
     }
@@ -183,7 +183,7 @@ impl Codec {
         out[start + 32..start + 36].copy_from_slice(&payload_crc.to_le_bytes());
         let header_crc = crc32c::crc32c_append(self.seed, &out[start..start + 36]);
         out[start + 36..payload_start].copy_from_slice(&header_crc.to_le_bytes());
-        out.resize(start + frame.encoded_len(), END_MARK);
+        out.resize(start + frame.encoded_len(), TRAILER);
     }
 
     /// Decodes the header at the start of `bytes`. Returns `None` if it is incomplete or invalid.
@@ -262,12 +262,12 @@ mod tests {
             assert_eq!((header.record_len(), header.group_left), (bytes.len(), bytes.len()));
             let stored = codec.stored_payload(&header, &bytes).expect("valid");
             assert_eq!(codec.unmask(stored), payload);
-            assert!(bytes[bytes.len() - 8..].iter().all(|byte| *byte == END_MARK));
+            assert!(bytes[bytes.len() - 8..].iter().all(|byte| *byte == TRAILER));
         }
     }
 
     #[test]
-    fn any_flipped_bit_before_the_end_mark_is_detected() {
+    fn any_flipped_bit_before_the_trailer_is_detected() {
         let codec = Codec::new(1, 2);
         let good = encoded(&codec, b"0123456789");
         for position in 0..RECORD_HEADER + 10 {

@@ -87,7 +87,7 @@ pub(in crate::storage) fn create(
         Ok(file)
     };
     fill().map_err(|error| {
-        // Free the partial segment's space. If this fails, the next attempt replaces the file.
+        // Free the partial segment's space. If this fails, the next try replaces the file.
         fs::remove_file(&unfinished).ok();
         WalError::io("preallocate segment", &path, error)
     })

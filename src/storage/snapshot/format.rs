@@ -7,7 +7,7 @@
 //! footer   0 u32 · data CRC u32 · block count u64 · data length u64 · footer CRC u32        (all little-endian)
 //! ```
 //!
-//! A block length of 0 marks the footer. All format versions keep the offsets of the magic and format, the
+//! A block length of 0 indicates the footer. All format versions keep the offsets of the magic and format, the
 //! header's length, and the checksum at its end.
 
 use crate::storage::durable::UNFINISHED_SUFFIX;

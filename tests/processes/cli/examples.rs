@@ -39,10 +39,10 @@ impl<'a> Agent<'a> {
 
     /// Retries a read-modify-write until it succeeds without a conflict.
     fn change(&self, path: &str, key: &str, change: impl Fn(&Response) -> String) {
-        for attempt in 0.. {
+        for round in 0.. {
             let read = self.service.ask("GET", path, &[], "");
             let (tag, body) = (read.header("etag").to_owned(), change(&read));
-            let written = self.send("PUT", path, &format!("{key}-{attempt}"), &[("if-match", &tag)], &body);
+            let written = self.send("PUT", path, &format!("{key}-{round}"), &[("if-match", &tag)], &body);
             if written.status == 200 {
                 return;
             }

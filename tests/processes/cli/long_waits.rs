@@ -144,7 +144,7 @@ fn a_run_can_be_extended_and_its_end_names_the_remedy() {
     let lost = command.args(["--", "sleep", "600"]).output().unwrap();
     assert_eq!(lost.status.code(), Some(3), "{}", stderr(&lost));
     assert!(stderr(&lost).contains("ringfence run extend"), "{}", stderr(&lost));
-    assert!(!stderr(&lost).contains("after 0 attempts"), "{}", stderr(&lost));
+    assert!(!stderr(&lost).contains("after 0 tries"), "{}", stderr(&lost));
 }
 
 #[test]

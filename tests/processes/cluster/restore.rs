@@ -247,7 +247,7 @@ async fn restore_from_the_last_disk_loses_nothing_and_leaves_it_unchanged() {
     })
     .await;
 
-    // A state marked as diverged must not be restored by accident.
+    // A state recorded as diverged must not be restored by accident.
     fs::write(cluster.data_dir(survivor).join("diverged.json"), "{}").unwrap();
     let newcomer = cluster.prepare_newcomer();
     let config = path(&cluster.config(newcomer));

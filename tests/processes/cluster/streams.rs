@@ -26,7 +26,7 @@ const WORKERS: u64 = 4;
 /// TTL of leases that must outlive the test.
 const LONG_MS: u64 = 3_600_000;
 const SHORT_MS: u64 = 1000;
-/// Scope of the final lease, which marks the end of the workload.
+/// Scope of the final lease, which indicates the end of the workload.
 const LAST: &str = "stream/last";
 
 /// Returns the duration of the workload.

@@ -1,6 +1,6 @@
 //! Model of an exclusive resource's holder and fence.
 //!
-//! **Mapping leases to operations.** Each acquire attempt has a unique number. A request and its retries form
+//! **Mapping leases to operations.** Each acquire request has a unique number. A request and its retries form
 //! one operation, from the first call to the last response. Rejected requests have no effect and are omitted.
 //! A possible expiry is an [`OwnerCall::End`] without a response, invoked at the earliest time the lease may
 //! expire.
@@ -27,15 +27,15 @@ pub enum OwnerCall<R> {
     Read,
     /// Acquires a lease for a run.
     Acquire {
-        /// Unique number of this attempt.
-        attempt: u64,
+        /// Unique number of this request.
+        request: u64,
         /// The run.
         run: R,
     },
-    /// Ends the lease acquired by an attempt.
+    /// Ends the lease acquired by a request.
     End {
-        /// The attempt.
-        attempt: u64,
+        /// The request.
+        request: u64,
     },
 }
 
@@ -60,22 +60,22 @@ pub struct OwnerState<R> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Holder<R> {
-    attempt: u64,
+    request: u64,
     run: R,
     /// The fence, or `None` until a response reveals it.
     fence: Option<u64>,
 }
 
 impl<R: Clone + Eq + Hash> OwnerState<R> {
-    fn acquire(&self, attempt: u64, run: &R, fence: Option<u64>) -> Option<Self> {
+    fn acquire(&self, request: u64, run: &R, fence: Option<u64>) -> Option<Self> {
         let grows = fence.is_none_or(|fence| fence > self.newest);
-        let holder = Holder { attempt, run: run.clone(), fence };
+        let holder = Holder { request, run: run.clone(), fence };
         (self.holder.is_none() && grows)
             .then(|| Self { holder: Some(holder), newest: fence.unwrap_or(self.newest) })
     }
 
-    fn end(&self, attempt: u64) -> Option<Self> {
-        let held = self.holder.as_ref().is_some_and(|holder| holder.attempt == attempt);
+    fn end(&self, request: u64) -> Option<Self> {
+        let held = self.holder.as_ref().is_some_and(|holder| holder.request == request);
         held.then_some(Self { holder: None, newest: self.newest })
     }
 
@@ -113,11 +113,11 @@ impl<R: Clone + Eq + Hash> Model for Owner<R> {
         match (call, response) {
             (OwnerCall::Read, None) => Some(state.clone()),
             (OwnerCall::Read, Some(OwnerResponse::Held(seen))) => state.read(seen.as_ref()),
-            (OwnerCall::Acquire { attempt, run }, None) => state.acquire(*attempt, run, None),
-            (OwnerCall::Acquire { attempt, run }, Some(OwnerResponse::Granted(fence))) => {
-                state.acquire(*attempt, run, Some(*fence))
+            (OwnerCall::Acquire { request, run }, None) => state.acquire(*request, run, None),
+            (OwnerCall::Acquire { request, run }, Some(OwnerResponse::Granted(fence))) => {
+                state.acquire(*request, run, Some(*fence))
             }
-            (OwnerCall::End { attempt }, None | Some(OwnerResponse::Ended)) => state.end(*attempt),
+            (OwnerCall::End { request }, None | Some(OwnerResponse::Ended)) => state.end(*request),
             (OwnerCall::Read | OwnerCall::Acquire { .. } | OwnerCall::End { .. }, Some(_)) => None,
         }
     }

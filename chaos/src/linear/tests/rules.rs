@@ -74,16 +74,16 @@ fn two_writes_expecting_the_same_version_cannot_both_succeed() {
 
 type OwnerOperation = Operation<OwnerCall<&'static str>, OwnerResponse<&'static str>>;
 
-fn acquire(attempt: u64, run: &'static str) -> OwnerCall<&'static str> {
-    OwnerCall::Acquire { attempt, run }
+fn acquire(request: u64, run: &'static str) -> OwnerCall<&'static str> {
+    OwnerCall::Acquire { request, run }
 }
 
-fn granted(attempt: u64, run: &'static str, fence: u64, from: u64) -> OwnerOperation {
-    Operation::completed(acquire(attempt, run), from, OwnerResponse::Granted(fence), from + 1)
+fn granted(request: u64, run: &'static str, fence: u64, from: u64) -> OwnerOperation {
+    Operation::completed(acquire(request, run), from, OwnerResponse::Granted(fence), from + 1)
 }
 
-fn ended(attempt: u64, from: u64) -> OwnerOperation {
-    Operation::completed(OwnerCall::End { attempt }, from, OwnerResponse::Ended, from + 1)
+fn ended(request: u64, from: u64) -> OwnerOperation {
+    Operation::completed(OwnerCall::End { request }, from, OwnerResponse::Ended, from + 1)
 }
 
 fn held(by: Option<(&'static str, u64)>, from: u64) -> OwnerOperation {
@@ -108,7 +108,7 @@ fn held_resource_is_granted_only_if_its_lease_may_have_ended() {
     let taken_over = vec![granted(1, "a", 5, 0), granted(2, "b", 6, 10)];
     assert!(!is_linearizable::<Owner<&str>>(&taken_over));
     let may_end =
-        |at| [taken_over.clone(), vec![Operation::unknown(OwnerCall::End { attempt: 1 }, at)]].concat();
+        |at| [taken_over.clone(), vec![Operation::unknown(OwnerCall::End { request: 1 }, at)]].concat();
     assert!(is_linearizable::<Owner<&str>>(&may_end(8)));
     assert!(!is_linearizable::<Owner<&str>>(&may_end(12)), "the lease could not end before its deadline");
 }

@@ -2,7 +2,7 @@
 use crate::shared::{output::escape, show::columns};
 use ringfence_protocol::api::{ColumnChange, Json, RowChange, SummaryContent, TableChanges};
 
-/// Marks what the guard does not compare when the approved write runs.
+/// Flags what the guard does not compare when the approved write runs.
 const UNBOUND: &str = " (can still differ)";
 
 /// Returns the table of changes, and what it leaves out.
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_value_that_is_not_bound_is_marked() {
+    fn only_a_value_that_is_not_bound_is_flagged() {
         let columns = json!([{"name": "id", "new": "7"}, {"name": "account", "new": "DE11"}]);
         let rows =
             json!([{"table": "payout", "resource": "payout/7", "change": "inserted", "columns": columns}]);
@@ -111,9 +111,9 @@ mod tests {
             describe(&serde_json::from_value::<ChangeSummary>(summary).unwrap().content())
         };
 
-        let marked = text("p;c;;rows=a;unbound=0:r.0;mac");
-        assert!(marked.contains("payout/7 (can still differ)"), "{marked}");
-        assert!(marked.ends_with(r#"id: "7" (can still differ), account: "DE11""#), "{marked}");
+        let flagged = text("p;c;;rows=a;unbound=0:r.0;mac");
+        assert!(flagged.contains("payout/7 (can still differ)"), "{flagged}");
+        assert!(flagged.ends_with(r#"id: "7" (can still differ), account: "DE11""#), "{flagged}");
         assert!(!text("p;c;;rows=a;mac").contains("differ"));
         assert!(text("p;c;;mac").contains("all rows and values can still differ"));
     }

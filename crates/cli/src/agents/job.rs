@@ -15,7 +15,7 @@ use ringfence_client::Client;
 use ringfence_protocol::{
     ErrorCode, Reason, Role, RunId, Scope,
     api::{
-        AssignedJob, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt, JobFilter,
+        AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt, JobDetails, JobFilter,
         JobState, ResolveStep, StepResolution, StuckBecause, UnappliedCall, WriteSetEntry,
     },
 };
@@ -97,7 +97,7 @@ pub(crate) enum JobCommand {
     },
 }
 
-/// Mark a step of a stuck job as done, or as to be run again. Check the target first.
+/// Record a step of a stuck job as done, or as to be run again. Check the target first.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   ringfence job resolve ship-order-7 pay --done --evidence 'the provider shows charge ch_81'")]
@@ -166,7 +166,7 @@ pub(crate) async fn run(
         }
         JobCommand::List { state, paging } => {
             let listing = Listing::new(&client).with("state", state.map(JobFilter::as_str));
-            let page = listing.page::<AssignedJob>(paging, how).await?;
+            let page = listing.page::<JobDetails>(paging, how).await?;
             if state == Some(JobFilter::Stuck) && !page.body.items.is_empty() {
                 output::note(STUCK_INCLUDES_RETRIES);
             }
@@ -206,7 +206,7 @@ async fn cancel(client: &Client, job: &Reason, how: Output) -> Result<ExitCode, 
     show(how, &ended)
 }
 
-async fn latest(client: &Client, job: &Reason) -> Result<AssignedJob, Failure> {
+async fn latest(client: &Client, job: &Reason) -> Result<JobDetails, Failure> {
     let found = client.job(find(client, job).await?).await?.body;
     let Some(later) = found.continued_by else { return Ok(found) };
     Ok(client.job(later).await?.body)
@@ -219,7 +219,7 @@ async fn find(client: &Client, job: &Reason) -> Result<RunId, Failure> {
     Ok(find_job(client, job).await?.id)
 }
 
-impl Listed for AssignedJob {
+impl Listed for JobDetails {
     const PATH: &str = "/v1/assignments";
     const LEADING: &[&str] = &["waiting", "reserved", "taken"];
     const HAS_ORDER: bool = true;
@@ -228,7 +228,7 @@ impl Listed for AssignedJob {
     }
 }
 
-impl Rows for AssignedJob {
+impl Rows for JobDetails {
     fn header() -> &'static [&'static str] {
         &["ID", "JOB", "STATE", "HISTORY", "ATTEMPTS", "CREATED BY", "WRITE SET"]
     }
@@ -281,7 +281,7 @@ impl Rows for AssignedJob {
 }
 
 /// Returns the name under which the runbook lists the reason that a job is stuck.
-fn stuck_cause(job: &AssignedJob) -> Option<&'static str> {
+fn stuck_cause(job: &JobDetails) -> Option<&'static str> {
     let attention = job.attention.as_ref().map(|attention| attention.cause.as_str());
     let stopped = job.is_stopped.then_some("max_attempts");
     attention
@@ -290,7 +290,7 @@ fn stuck_cause(job: &AssignedJob) -> Option<&'static str> {
         .or(job.idle_attempts.map(|_| "no_progress"))
 }
 
-fn stop(job: &AssignedJob) -> Option<String> {
+fn stop(job: &JobDetails) -> Option<String> {
     let max = job.max_attempts.filter(|_| job.is_stopped)?;
     Some(format!(
         "The job has reached its `max_attempts` of {max}. Remove the cause, run `ringfence job continue {}`, and send the \
@@ -299,7 +299,7 @@ fn stop(job: &AssignedJob) -> Option<String> {
     ))
 }
 
-fn holdup(job: &AssignedJob) -> Option<String> {
+fn holdup(job: &JobDetails) -> Option<String> {
     let advice =
         || format!("The job holds its write set and does nothing with it; see `ringfence why {}`.", job.id);
     job.stuck_because.is_some().then(advice)
@@ -328,7 +328,7 @@ fn tool_calls(history: &[HistoryEntry]) -> Option<String> {
 }
 
 /// A job can finish without some of its calls, which must not look like a full success.
-fn undone_work(job: &AssignedJob) -> Option<String> {
+fn undone_work(job: &JobDetails) -> Option<String> {
     let line = |call: &UnappliedCall| {
         let reason =
             call.reason.as_ref().map(|reason| format!(": {}", serde_json::json!(reason))).unwrap_or_default();
@@ -371,7 +371,7 @@ fn unapplied_calls(history: &[HistoryEntry]) -> Option<String> {
     (!lines.is_empty()).then(|| format!("Tool calls that were not applied:\n{}", lines.join("\n")))
 }
 
-fn awaited(job: &AssignedJob) -> Option<String> {
+fn awaited(job: &JobDetails) -> Option<String> {
     let approvals = job.waits_for.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     if job.is_ready {
         return Some(format!(
@@ -382,7 +382,7 @@ fn awaited(job: &AssignedJob) -> Option<String> {
         .then(|| format!("The job waits for {approvals}."))
 }
 
-fn advice(job: &AssignedJob) -> Option<String> {
+fn advice(job: &JobDetails) -> Option<String> {
     let Some(attention) = &job.attention else {
         return Some(format!(
             "The last {} attempts have applied no write. Check the worker's log and the job's requests for approval. The \

@@ -30,7 +30,7 @@ pub(crate) enum OpCommand {
   ringfence op create release/prod-eu deploy --key dep-a1b2c3 --command '{\"artifact\": \"sha256:…\"}' --lease lse_…
   ringfence op create --key dep-d4e5f6 --file deploy.yaml      # the body of POST /v1/operations
 
-Generate and save the key before the first attempt. A retry with a different key creates a second operation.")]
+Generate and save the key before the first try. A retry with a different key creates a second operation.")]
     Create(CreateArgs),
     /// List operations.
     List {
@@ -82,9 +82,9 @@ Generate and save the key before the first attempt. A retry with a different key
         /// ID of the operation to cancel.
         operation: OperationId,
     },
-    /// Mark the outcome of an operation as unknown.
+    /// Record the outcome of an operation as unknown.
     Unknown {
-        /// ID of the operation to mark.
+        /// ID of the operation.
         operation: OperationId,
         /// Known facts that will help resolve the outcome.
         #[arg(long)]

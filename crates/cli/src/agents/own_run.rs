@@ -50,7 +50,7 @@ pub(super) async fn create(
 }
 
 pub(super) async fn request_join(client: &Client, request: &JoinRun) -> Result<Run, Error> {
-    Ok(client.ask(Call::renewal("/v1/shared-runs", request)).await?.body)
+    Ok(client.ask(Call::idempotent_post("/v1/shared-runs", request)).await?.body)
 }
 
 /// Joins a shared run. With `is_limit`, the command must get no more than `allow`.

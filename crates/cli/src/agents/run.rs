@@ -191,7 +191,7 @@ pub(crate) async fn run(
             let client = client()?;
             let run = run.worker(&client).await?;
             let accepted = client
-                .ask::<Run>(Call::renewal(format!("/v1/runs/{run}/accept"), &AcceptChanges { scope }))
+                .ask::<Run>(Call::idempotent_post(format!("/v1/runs/{run}/accept"), &AcceptChanges { scope }))
                 .await?;
             crate::shared::output::note(&note);
             show(how, &accepted)

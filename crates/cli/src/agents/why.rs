@@ -11,7 +11,7 @@ use clap::Args;
 use ringfence_client::{Call, Client};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Reason, Role, RunId,
-    api::{AssignedJob, LeaseHistory, LeaseSpan, MAX_PAGE, Run, RunState, WaitExplanation},
+    api::{JobDetails, LeaseHistory, LeaseSpan, MAX_PAGE, Run, RunState, WaitExplanation},
 };
 use serde_json::json;
 use std::{fmt, process::ExitCode};
@@ -97,7 +97,7 @@ async fn find(client: &Client, name: &Reason) -> Result<Waiter, Failure> {
         return Ok(Waiter::Run(run));
     }
 
-    let jobs = Listing::new(client).with("job", Some(name)).fetch::<AssignedJob>(MAX_PAGE, None).await?;
+    let jobs = Listing::new(client).with("job", Some(name)).fetch::<JobDetails>(MAX_PAGE, None).await?;
     let mut ids: Vec<_> = jobs.body.items.iter().map(|job| job.id).collect();
     if ids.is_empty() {
         ids = runs_named(client, name).await?;

@@ -127,7 +127,7 @@ impl Failure {
 }
 
 impl Failure {
-    /// Marks a server's startup error that only an operator can correct. systemd retries every exit code but 2.
+    /// Reports a server's startup error that only an operator can correct. systemd retries every exit code but 2.
     pub fn permanent(self) -> Self {
         let cause = self.to_string();
         if ringfence_process::service::report_failure(&cause) { Self::Usage(cause) } else { self }

@@ -102,9 +102,9 @@ impl Store {
         let write =
             |text: &str| file.write_all_at(text.as_bytes(), 0).and_then(|()| file.set_len(text.len() as u64));
         let mut unused = secrets_of(&self.config);
-        let mark = if fs::read_to_string(&self.config)?.starts_with('\u{feff}') { "\u{feff}" } else { "" };
+        let bom = if fs::read_to_string(&self.config)?.starts_with('\u{feff}') { "\u{feff}" } else { "" };
         let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
-        write(&format!("{mark}{}", new.replace("\r\n", "\n").replace('\n', line_end)))
+        write(&format!("{bom}{}", new.replace("\r\n", "\n").replace('\n', line_end)))
             .inspect_err(|_| drop(write(old)))?;
 
         let remaining = secrets_of(&self.config);

@@ -26,7 +26,7 @@ pub struct Running {
     pub(crate) version: String,
 }
 
-/// Marks this process as running for as long as the returned file is open. The caller must have locked `dir`.
+/// Records this process as running for as long as the returned file is open. The caller must have locked `dir`.
 pub fn create(dir: &Path) -> io::Result<File> {
     fs::write(dir.join(PLACE_NAME), format!("{} {}", std::process::id(), place()))?;
     let mut file = File::create(dir.join(NAME))?;

@@ -120,7 +120,7 @@ impl Failure {
 pub enum RetryMode {
     /// Run the same command again.
     AsTyped,
-    /// Pass the idempotency key of the first attempt. A new key would make a new request.
+    /// Pass the idempotency key of the first request. A new key would make a new request.
     WithItsKey,
 }
 
@@ -163,11 +163,11 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
     };
     match (uncertain_key, repeat) {
         (Some(Some(key)), RetryMode::WithItsKey) => Some(format!(
-            "an earlier attempt got no response; retry with --idempotency-key {} to learn the outcome",
+            "an earlier request got no response; retry with --idempotency-key {} to learn the outcome",
             key.as_str()
         )),
         (Some(_), _) => {
-            Some("an earlier attempt got no response; retry the same command to learn the outcome".to_owned())
+            Some("an earlier request got no response; retry the same command to learn the outcome".to_owned())
         }
         (None, _) => error.problem().map(|problem| {
             // The API's advice mentions idempotency keys, which not every command accepts. Nothing was

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use ringfence_client::{ApiResponse, Call, Client, Error};
 use ringfence_protocol::{
     ErrorCode, Problem, Reason, Role, RunId,
-    api::{AssignedJob, AuditRecord, JobState, MAX_PAGE, Page, Run},
+    api::{AuditRecord, JobDetails, JobState, MAX_PAGE, Page, Run},
     name::NameError,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -91,9 +91,9 @@ pub(crate) fn rejection(code: ErrorCode, detail: String) -> Failure {
 }
 
 /// Returns the job with this name, without its history.
-pub(crate) async fn find_job(client: &Client, name: &Reason) -> Result<AssignedJob, Failure> {
+pub(crate) async fn find_job(client: &Client, name: &Reason) -> Result<JobDetails, Failure> {
     let mut found =
-        Listing::new(client).with("job", Some(name)).fetch::<AssignedJob>(2, None).await?.body.items;
+        Listing::new(client).with("job", Some(name)).fetch::<JobDetails>(2, None).await?.body.items;
     if found.len() > 1 {
         return Err(Failure::Usage(format!(
             "several principals have a job named `{name}`; use its ID from `ringfence job list`"
@@ -108,7 +108,7 @@ pub(crate) async fn find_job(client: &Client, name: &Reason) -> Result<AssignedJ
 }
 
 /// Returns the ID of a job and those of its attempts.
-pub(crate) fn runs_of(job: &AssignedJob) -> Vec<RunId> {
+pub(crate) fn runs_of(job: &JobDetails) -> Vec<RunId> {
     let attempts = job.attempts.iter().map(|attempt| attempt.run);
     job.earlier_runs.iter().copied().chain(attempts).chain([job.id]).collect()
 }

@@ -58,7 +58,7 @@ pub(crate) async fn create_code(client: &Client, further: Vec<String>) -> Result
     request.link = true;
     request.tokens = further;
     // A retry only creates a further code.
-    Ok(client.ask(Call::renewal("/v1/sessions", &request)).await?.body)
+    Ok(client.ask(Call::idempotent_post("/v1/sessions", &request)).await?.body)
 }
 
 /// Returns the sign-in link. The code is in the fragment, which reaches no log and no link preview.

@@ -26,7 +26,7 @@ use std::{sync::Arc, time::Duration};
 const MAX_LOST_SECRETS: usize = 5;
 /// Timeout for a backup, which is as large as the whole state.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(600);
-/// Time that a membership change may take. An earlier retry would conflict with its own first attempt.
+/// Time that a membership change may take. An earlier retry would conflict with its own first send.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(4);
 /// Maximum accepted size of a backup, in bytes.
 const MAX_BACKUP_BYTES: usize = 16 << 30;
@@ -65,7 +65,7 @@ impl Client {
 
     /// Renews all leases of a run in one request, whichever process acquired them.
     pub async fn heartbeat(&self, run: RunId, heartbeat: &Heartbeat) -> Result<Heartbeats> {
-        self.ask(Call::renewal(format!("/v1/runs/{run}/heartbeat"), heartbeat)).await
+        self.ask(Call::idempotent_post(format!("/v1/runs/{run}/heartbeat"), heartbeat)).await
     }
 
     /// Cancels the acquire request with this key, removing it from the queue or releasing its lease.
@@ -74,12 +74,12 @@ impl Client {
     /// run.
     pub async fn cancel(&self, key: &IdempotencyKey, run: Option<RunId>) -> Result<CancelledLease> {
         let body = CancelLease { key: key.as_str().to_owned(), run };
-        self.ask(Call::renewal("/v1/leases/cancel", &body)).await
+        self.ask(Call::idempotent_post("/v1/leases/cancel", &body)).await
     }
 
     /// Renews up to 10,000 leases and returns their results in request order.
     pub async fn renew_many(&self, leases: &RenewLeases) -> Result<RenewedLeases> {
-        self.ask(Call::renewal("/v1/leases/renew", leases)).await
+        self.ask(Call::idempotent_post("/v1/leases/renew", leases)).await
     }
 
     /// Returns the holders and waiters of a resource.
@@ -108,7 +108,7 @@ impl Client {
     /// Adds an empty node to the cluster. A retry resumes the change, which is complete once the response
     /// shows the requested state.
     pub async fn add_member(&self, member: &AddMember) -> Result<NodeStatus> {
-        self.ask(Call::renewal("/v1/cluster/members", member).waiting(MEMBERSHIP_WAIT)).await
+        self.ask(Call::idempotent_post("/v1/cluster/members", member).waiting(MEMBERSHIP_WAIT)).await
     }
 
     /// Removes a member, whether or not it is running. Its ID cannot be reused.
@@ -128,7 +128,8 @@ impl Client {
 
     /// Transfers leadership to a node.
     pub async fn move_leader(&self, node: u64) -> Result<ClusterStatus> {
-        self.ask(Call::renewal("/v1/cluster/leader", &MoveLeader { node }).waiting(MEMBERSHIP_WAIT)).await
+        self.ask(Call::idempotent_post("/v1/cluster/leader", &MoveLeader { node }).waiting(MEMBERSHIP_WAIT))
+            .await
     }
 
     /// Returns the public keys that verify grants and run credentials, as a JWKS (RFC 7517).
@@ -250,7 +251,9 @@ impl Api<'_> {
 
     /// Revokes a lease. Fails with `409 stale_fence` and changes nothing if `fence` does not match.
     pub async fn revoke_lease(&self, lease: LeaseId, fence: Fence, reason: Reason) -> Result<Lease> {
-        self.0.ask(Call::renewal(format!("/v1/leases/{lease}/revoke"), &RevokeLease { fence, reason })).await
+        self.0
+            .ask(Call::idempotent_post(format!("/v1/leases/{lease}/revoke"), &RevokeLease { fence, reason }))
+            .await
     }
 
     /// Returns a lease. An ended lease and its end reason are retained for at least ten minutes.
@@ -271,7 +274,7 @@ impl Api<'_> {
 
     /// Renews a lease once. An ended lease is never recreated and returns `410 lease_ended`.
     pub async fn renew(&self, lease: LeaseId, renewal: &RenewLease) -> Result<Lease> {
-        self.0.ask(Call::renewal(format!("/v1/leases/{lease}/renew"), renewal)).await
+        self.0.ask(Call::idempotent_post(format!("/v1/leases/{lease}/renew"), renewal)).await
     }
 
     /// Releases a lease or removes it from the queue. Idempotent, and never affects a later lease.

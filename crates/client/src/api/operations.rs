@@ -52,12 +52,13 @@ impl Client {
 
     /// Approves an operation, bound to the fingerprint that the approver reviewed.
     pub async fn approve(&self, approval: ApprovalId, shown: &ApproveOperation) -> Result<Approval> {
-        self.ask(Call::renewal(format!("/v1/approvals/{approval}/approve"), shown)).await
+        self.ask(Call::idempotent_post(format!("/v1/approvals/{approval}/approve"), shown)).await
     }
 
     /// Denies an operation.
     pub async fn deny(&self, approval: ApprovalId, reason: Reason) -> Result<Approval> {
-        self.ask(Call::renewal(format!("/v1/approvals/{approval}/deny"), &DenyApproval { reason })).await
+        self.ask(Call::idempotent_post(format!("/v1/approvals/{approval}/deny"), &DenyApproval { reason }))
+            .await
     }
 
     /// Creates an allowance: advance approval for a number of versioned writes by one run.
@@ -121,7 +122,7 @@ impl Api<'_> {
         self.post_transition(operation, "cancel", &Nothing {}).await
     }
 
-    /// Marks the outcome of an operation as unknown.
+    /// Records the outcome of an operation as unknown.
     pub async fn doubt_operation(&self, operation: OperationId, doubt: &DoubtOperation) -> Result<Operation> {
         self.post_transition(operation, "unknown", doubt).await
     }
@@ -162,7 +163,7 @@ impl Api<'_> {
         what: &str,
         body: &impl Serialize,
     ) -> Result<Operation> {
-        self.0.ask(Call::renewal(format!("/v1/operations/{operation}/{what}"), body)).await
+        self.0.ask(Call::idempotent_post(format!("/v1/operations/{operation}/{what}"), body)).await
     }
 
     /// Returns the tenant's policies. The response's `etag` is their version.

@@ -5,18 +5,18 @@ pub(crate) mod revocations;
 pub(crate) mod waiters;
 
 use crate::{
-    attempts::Attempts,
+    build_error::{BuildError, MIN_DEADLINE},
+    link::Link,
+    token::{Credential, Token},
+};
+use crate::{
     call::Call,
     clock::{Clock, SystemClock},
     error::Error,
     nodes::{NodeUrl, Ring},
     response::{ApiResponse, Reply, decode},
+    sends::Sends,
     transport::{Sharing, Tcp, Transport},
-};
-use crate::{
-    build_error::{BuildError, MIN_DEADLINE},
-    link::Link,
-    token::{Credential, Token},
 };
 use bytes::Bytes;
 use created_runs::CreatedRuns;
@@ -312,13 +312,13 @@ impl Client {
     /// Sends a call and returns the response with its request's send time.
     pub(crate) async fn exchange(&self, call: Call) -> Result<Reply, Error> {
         let until = Instant::now() + call.time(self.deadline);
-        self.attempts(call)?.outcome(until).await
+        self.sends(call)?.outcome(until).await
     }
 
     /// Prepares a call for sending.
-    pub(crate) fn attempts(&self, call: Call) -> Result<Attempts, Error> {
+    pub(crate) fn sends(&self, call: Call) -> Result<Sends, Error> {
         let request = self.credential.prepare(call)?;
-        Ok(Attempts::new(self.link.clone(), Arc::new(request)))
+        Ok(Sends::new(self.link.clone(), Arc::new(request)))
     }
 }
 

@@ -74,7 +74,7 @@ pub struct Follow<T> {
     forgotten_by: usize,
     restarted: bool,
     not_before: Instant,
-    /// Deadline of the current connection attempt. Stored so that cancelling and calling again does not reset
+    /// Deadline of the connection that is being opened. Stored so that cancelling and calling again does not reset
     /// it.
     respond_by: Option<Instant>,
     backoff: Backoff,

@@ -37,15 +37,15 @@ impl InvocationWrite<'_> {
     ) -> Result<Response> {
         let (mut was_lost, mut sends) = (self.sending.earlier == Earlier::Lost, 0);
         loop {
-            let copy = request.try_clone().expect("the body is in memory");
-            let result = next.clone().run(copy, extensions).await;
+            let cloned = request.try_clone().expect("the body is in memory");
+            let result = next.clone().run(cloned, extensions).await;
             let Tries { in_doubt, refusal } = extensions.remove().unwrap_or_default();
             sends += 1;
 
             let last = match result {
                 Ok(response) => match whole(response).await {
                     Ok(response) => {
-                        // The count can include this copy, besides those that a middleware has sent.
+                        // The count can include this send, besides those that a middleware has sent.
                         let is_counted = Verdict::of(&response, Earlier::None).key == KeyState::Open;
                         was_lost |= in_doubt > u32::from(is_counted);
                         let verdict = Verdict::of(&response, Earlier::followed(was_lost));

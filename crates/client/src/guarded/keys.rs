@@ -114,7 +114,7 @@ impl OpenWrite {
     }
 }
 
-const fn copy_of(earlier: Option<&OpenWrite>) -> Earlier {
+const fn earlier_send_of(earlier: Option<&OpenWrite>) -> Earlier {
     match earlier {
         Some(OpenWrite { is_pending: true, .. }) => Earlier::Pending,
         Some(_) => Earlier::Lost,
@@ -162,32 +162,32 @@ impl WriteKeys {
         }
 
         let earlier = retried.map(|index| open.remove(index));
-        let copy = copy_of(earlier.as_ref());
+        let earlier_send = earlier_send_of(earlier.as_ref());
         let key = earlier.map(|it| it.key).or_else(|| key.cloned()).unwrap_or_else(fresh_key);
         let write = OpenWrite { identity, key: key.clone(), lease, later_writes: 0, is_pending: false };
-        Ok((key, self.sending(&mut open, Some(write), copy)))
+        Ok((key, self.sending(&mut open, Some(write), earlier_send)))
     }
 
     /// Begins a write with its caller's key, which can be that of an open write.
     pub(super) fn resume(&self, key: Option<&IdempotencyKey>) -> Sending {
         let mut open = self.lock();
         let earlier = open.iter().position(|it| Some(&it.key) == key).map(|index| open.remove(index));
-        let copy = copy_of(earlier.as_ref());
+        let earlier_send = earlier_send_of(earlier.as_ref());
         self.sending(
             &mut open,
             earlier.map(|it| OpenWrite { later_writes: 0, is_pending: false, ..it }),
-            copy,
+            earlier_send,
         )
     }
 
-    fn sending(&self, open: &mut [OpenWrite], write: Option<OpenWrite>, copy: Earlier) -> Sending {
+    fn sending(&self, open: &mut [OpenWrite], write: Option<OpenWrite>, earlier_send: Earlier) -> Sending {
         // Concurrent writes that have failed together must not keep each other from retrying.
         let mut overtaken = Vec::new();
-        for earlier in open.iter_mut().filter(|_| copy != Earlier::Lost) {
+        for earlier in open.iter_mut().filter(|_| earlier_send != Earlier::Lost) {
             earlier.later_writes += 1;
             overtaken.push(earlier.key.clone());
         }
-        Sending { keys: self.clone(), write, earlier: copy, overtaken }
+        Sending { keys: self.clone(), write, earlier: earlier_send, overtaken }
     }
 }
 
@@ -212,7 +212,7 @@ impl Sending {
         self.set_key(verdict.key);
     }
 
-    /// Takes note that the request has not left, and that no copy since its start may have taken effect.
+    /// Takes note that the request has not left, and that no send since its start may have taken effect.
     pub(super) fn end_unsent(mut self) {
         self.retract();
         self.set_key(if self.earlier == Earlier::Lost { KeyState::Open } else { KeyState::Pending });

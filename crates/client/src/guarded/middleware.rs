@@ -33,11 +33,11 @@ const READ_HEADER: &str = "ringfence-read";
 #[derive(Clone, Default)]
 pub(super) struct WriteKey(Arc<OnceLock<IdempotencyKey>>);
 
-/// Marks a request from [`Http::read`](super::Http::read).
+/// Tags a request from [`Http::read`](super::Http::read).
 #[derive(Clone, Copy)]
 pub(super) struct DeclaredRead;
 
-/// Marks a request to the gateway, which asks its upstream for a position itself, and rejects `Ringfence-Read`.
+/// Tags a request to the gateway, which asks its upstream for a position itself, and rejects `Ringfence-Read`.
 #[derive(Clone, Copy)]
 pub(crate) struct ToGateway;
 
@@ -243,7 +243,7 @@ impl Authorize {
             let grant = grant.inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
             let grant = grant.map_err(reqwest_middleware::Error::middleware)?;
 
-            let copy = request.try_clone();
+            let resend = request.try_clone();
             let (response, demand) = send(request, extensions, next.clone(), &mut positions).await?;
             let must_resend = match (demand, &self.lease) {
                 (Some(Demand::DirectRead), _) => true,
@@ -252,8 +252,8 @@ impl Authorize {
                 }
                 (Some(Demand::NewerGrant(_)) | None, _) => false,
             };
-            match copy {
-                Some(copy) if must_resend => request = copy,
+            match resend {
+                Some(resend) if must_resend => request = resend,
                 Some(_) | None => return Ok(response),
             }
         }

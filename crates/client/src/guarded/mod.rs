@@ -34,7 +34,7 @@ use std::{fmt, sync::Arc};
 /// retry, which has the same method and URL, until that succeeds. A PUT or PATCH with the rejected body passes only if it
 /// changes no column that the other writer has changed. Otherwise it needs the new read's `ETag` in `If-Match`.
 ///
-/// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is. The run knows nothing of a copy from
+/// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is. The run knows nothing of a read result from
 /// another client or from before its start.
 ///
 /// # Several tasks

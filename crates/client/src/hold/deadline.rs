@@ -8,8 +8,8 @@ const WAIT_DRIFT: u32 = 1_000;
 
 /// Returns the instant from which this process must stop using a lease.
 ///
-/// `sent` is the send time of the attempt that got the response, not of an earlier attempt with the same key.
-/// `waited` is that attempt's time in the queue (`waited_ms`). `expires_in` is the lease's remaining time
+/// `sent` is the time of the send that got the response, not of an earlier one with the same key.
+/// `waited` is that send's time in the queue (`waited_ms`). `expires_in` is the lease's remaining time
 /// when the node responded.
 ///
 /// The node cannot have responded before `sent + waited`, so the deadline counts from there. Counting from
@@ -64,7 +64,7 @@ mod tests {
         began: i64,
         /// Real time spent in the queue, or 0 for an immediate grant.
         waited: i64,
-        /// Time from the start of the wait until the successful attempt is sent. At most the wait plus half
+        /// Time from the start of the wait until the successful request is sent. At most the wait plus half
         /// the TTL.
         sent_after: i64,
         /// Request latency.
@@ -138,7 +138,7 @@ mod tests {
             let world = Scenario { sent_after, responded_after: 0, ..world };
             let margin = ms(50);
             let (_, deadline, returned) = simulate(&world, margin);
-            // An attempt that arrives after the grant counts from its send time, up to one request latency
+            // A request that arrives after the grant counts from its send time, up to one request latency
             // before the grant.
             let way = 2 * world.there + world.back;
             let drift = world.waited / 700 + world.ttl_ms + way / 1000 + 3_000;

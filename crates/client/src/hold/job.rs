@@ -73,7 +73,7 @@ impl Client {
         let call = |wait_ms: Option<u64>, redo: bool| {
             let mut request = request.clone();
             (request.strict, request.wait_ms, request.redo) = (true, wait_ms, redo);
-            Call::renewal("/v1/assignments", &request)
+            Call::idempotent_post("/v1/assignments", &request)
         };
         if !request.redo || request.wait_ms.unwrap_or(0) == 0 {
             return self.reserve(request.wait_ms, |wait_ms| call(wait_ms, request.redo)).await;
@@ -100,8 +100,9 @@ impl Client {
     /// Returns `foreign_assignment` unless the caller is the assigner or a listed worker. See also [`Client::assign_job`].
     pub async fn continue_job(&self, id: RunId, wait: Duration) -> Result<ApiResponse<Assignment>, Error> {
         let path = format!("/v1/assignments/{id}/continue");
-        let call =
-            |wait_ms: Option<u64>| Call::renewal(path.as_str(), &serde_json::json!({"wait_ms": wait_ms}));
+        let call = |wait_ms: Option<u64>| {
+            Call::idempotent_post(path.as_str(), &serde_json::json!({"wait_ms": wait_ms}))
+        };
         self.reserve(Some(millis(wait)), call).await
     }
 
@@ -309,7 +310,7 @@ impl TakenJob {
         &self.client
     }
 
-    /// Marks the job as finished, and releases its write set. Stop the work first.
+    /// Records the job as finished, and releases its write set. Stop the work first.
     ///
     /// # Errors
     /// Returns `run_ended` if this worker has lost the job. See also [`Client::send`].
@@ -328,7 +329,7 @@ impl TakenJob {
     /// Finishes or pauses the job. The attempt ends even if that fails.
     pub(crate) async fn end_with(&self, action: &str, body: serde_json::Value) -> Result<(), Error> {
         self.lease.end(Lost::Released);
-        let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &body);
+        let call = Call::idempotent_post(format!("/v1/assignments/{}/{action}", self.id), &body);
         let finished = self.client.ask::<Assignment>(call).await;
         if let Ok(response) = &finished {
             self.client.failed_takes.remove(self.id);

@@ -4,13 +4,13 @@
 //! whole batch only if it concerns the credential or the run.
 use super::view::{LeaseExtension, LeaseView};
 use crate::{
-    attempts::{Attempts, Step},
     call::Call,
     client::Client,
     clock::BootInstant,
     error::Error,
     lost::Lost,
     response::{ApiResponse, Reply, decode},
+    sends::{Sends, Step},
 };
 use bytes::Bytes;
 use ringfence_protocol::{
@@ -57,10 +57,10 @@ impl Batch {
     }
 
     /// Retries until a response arrives, all leases are lost or `stop` fires, then updates each lease. No
-    /// attempt is in flight on return.
+    /// send is in flight on return.
     pub(crate) async fn send(self, client: Client, stop: CancellationToken) -> Acknowledgements {
-        let mut attempts = match client.attempts(self.call()) {
-            Ok(attempts) => attempts,
+        let mut sends = match client.sends(self.call()) {
+            Ok(sends) => sends,
             Err(error) => {
                 self.failed(&error);
                 return Acknowledgements::new();
@@ -69,9 +69,9 @@ impl Batch {
         let response = tokio::select! {
             biased;
             () = stop.cancelled() => None,
-            response = self.await_response(&mut attempts) => Some(response),
+            response = self.await_response(&mut sends) => Some(response),
         };
-        attempts.stop().await;
+        sends.stop().await;
         match response.map(|response| response.and_then(|reply| self.read(reply))) {
             Some(Ok(acknowledged)) => acknowledged,
             Some(Err(error)) => {
@@ -87,7 +87,7 @@ impl Batch {
         match &*self.members {
             [(view, progress)] => {
                 let body = RenewLease::new(*progress);
-                Call::renewal(format!("/v1/leases/{}/renew", view.id()), &body)
+                Call::idempotent_post(format!("/v1/leases/{}/renew", view.id()), &body)
             }
             members => {
                 let renewal = |(view, progress): &(LeaseView, Option<u64>)| Renewal {
@@ -95,17 +95,17 @@ impl Batch {
                     progress: *progress,
                 };
                 let body = RenewLeases { leases: members.iter().map(renewal).collect(), grants: true };
-                Call::renewal("/v1/leases/renew", &body)
+                Call::idempotent_post("/v1/leases/renew", &body)
             }
         }
     }
 
-    /// Retries against the earliest remaining deadline, so that no attempt uses more than a quarter of any
+    /// Retries against the earliest remaining deadline, so that no send uses more than a quarter of any
     /// lease's remaining time.
-    async fn await_response(&self, attempts: &mut Attempts) -> Result<Reply, Error> {
+    async fn await_response(&self, sends: &mut Sends) -> Result<Reply, Error> {
         loop {
             let until = Instant::now() + self.min_remaining();
-            match attempts.step(until).await {
+            match sends.step(until).await {
                 Step::Trouble => self.members.iter().for_each(|(view, _)| view.unreachable()),
                 Step::Done(Ok(reply)) => return Ok(reply),
                 Step::Done(Err(error)) => {
@@ -153,7 +153,7 @@ impl Batch {
         for (view, _) in &self.members {
             match &lost {
                 Some(lost) => view.end(lost.clone()),
-                // A lease that reaches its limit leaves no time for an attempt, which says nothing about the cluster.
+                // A lease that reaches its limit leaves no time for a send, which says nothing about the cluster.
                 None if matches!(error, Error::Unreachable { tries: 0, .. }) => {
                     tracing::debug!(lease = %view.id(), "no time is left to renew the lease");
                     view.unreachable();

@@ -56,7 +56,7 @@ impl Task {
         let acquired = tokio::select! {
             biased;
             () = self.owner.cancelled() => None,
-            // Dropping it stops all attempts. The cluster rejects one that arrives after the cancellation.
+            // Dropping it stops all sends. The cluster rejects one that arrives after the cancellation.
             acquired = self.client.acquire_lease(&self.request, self.key.clone(), self.timing.early_margin) => Some(acquired),
         };
         let Some(acquired) = acquired else {
@@ -154,7 +154,7 @@ async fn stop_renewing(renewer: &mpsc::Sender<Change>, lease: LeaseId) {
     }
 }
 
-/// Drop guard that marks the lease as lost if its task panics or the runtime shuts down.
+/// Drop guard that records the lease as lost if its task panics or the runtime shuts down.
 struct KeepAliveGuard<'a>(&'a LeaseView);
 
 impl Drop for KeepAliveGuard<'_> {

@@ -394,12 +394,12 @@ impl LeaseView {
         });
     }
 
-    /// Marks the lease as lost. Only the first reason is kept.
+    /// Records the lease as lost. Only the first reason is kept.
     pub(crate) fn end(&self, lost: Lost) {
         self.end_locked(&mut self.lock(), lost);
     }
 
-    /// Waits until the lease is lost, and marks it lost at its deadline.
+    /// Waits until the lease is lost, and ends it at its deadline.
     pub(crate) async fn until_lost(&self) {
         while !self.remaining().is_zero() {
             tokio::select! {

@@ -9,7 +9,7 @@ use crate::{
 use http::Uri;
 use ringfence_protocol::{
     ErrorCode, Reason,
-    api::{AssignedJob, HistoryEntry, HistoryEvent, HistoryUpdate, SendWrite},
+    api::{HistoryEntry, HistoryEvent, HistoryUpdate, JobDetails, SendWrite},
 };
 use serde_json::{Map, Value};
 use std::{
@@ -143,7 +143,7 @@ impl Moves {
         entry.target = Some(new);
     }
 
-    pub(super) fn translate_job(&self, mut job: AssignedJob) -> AssignedJob {
+    pub(super) fn translate_job(&self, mut job: JobDetails) -> JobDetails {
         job.history.iter_mut().for_each(|entry| self.translate_entry(entry));
         job
     }

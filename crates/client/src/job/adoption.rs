@@ -1,10 +1,10 @@
 //! Lets another client make the write of a step.
-use super::held::StrictJob;
+use super::held::HeldJob;
 use crate::job_error::JobError;
 use ringfence_protocol::api::{HistoryEvent, Nothing};
 use std::sync::atomic::Ordering;
 
-impl StrictJob {
+impl HeldJob {
     /// Returns `RINGFENCE_URL` and `RINGFENCE_TOKEN`, with which `ringfence exec` and `ringfence mcp` act for this attempt.
     ///
     /// From now on, any client's gateway write with that token is the write of the running step. It is rejected unless

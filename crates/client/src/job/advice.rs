@@ -1,8 +1,8 @@
 //! The warnings of a worker, and the next steps that they name.
-use super::held::StrictJob;
+use super::held::HeldJob;
 use ringfence_protocol::{
     Reason,
-    api::{AssignedJob, HistoryEntry, HistoryOutcome, HistoryUpdate},
+    api::{HistoryEntry, HistoryOutcome, HistoryUpdate, JobDetails},
 };
 use std::{
     collections::BTreeSet,
@@ -47,7 +47,7 @@ fn is_made_good(lost: &HistoryEntry, history: &[HistoryEntry]) -> bool {
     })
 }
 
-impl StrictJob {
+impl HeldJob {
     pub(super) fn resolve_command(&self, step: &str, flag: &str) -> String {
         format!(
             "`ringfence job resolve {} {} {flag} --evidence TEXT`",
@@ -88,7 +88,7 @@ impl StrictJob {
     }
 
     /// Warns of the writes that a job of steps has not accounted for when it finishes.
-    pub(super) fn warn_of_leftovers(&self, job: &AssignedJob) {
+    pub(super) fn warn_of_leftovers(&self, job: &JobDetails) {
         for entry in job.history.iter().filter(|entry| entry.resolution.is_none()) {
             let step = entry.name.as_ref().map_or("", Reason::as_str);
             let is_in_effect =

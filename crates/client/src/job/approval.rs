@@ -2,7 +2,7 @@
 //!
 //! The worker only claims an operation under the step's key. The cluster starts that operation once it is approved, and
 //! ends it according to the step's events.
-use super::{freeze::is_freeze, held::StrictJob};
+use super::{freeze::is_freeze, held::HeldJob};
 use crate::{
     Error, OperationFilter,
     job_error::{JobError, invalid},
@@ -79,7 +79,7 @@ fn decision_of(error: Error) -> Result<Decision, JobError> {
     }
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Returns the key's request for approval, if it has a summary. A failure only costs a dry run.
     pub(super) async fn summarized_request(&self, key: &str) -> Option<Operation> {
         self.request_of(key).await.filter(|operation| operation.summary.is_some())
@@ -168,7 +168,7 @@ impl StrictJob {
     }
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Gives the gateway's `approval_pending` a token too. A preset's error format names no approval, so this asks the
     /// cluster.
     pub(super) async fn attach_pending_approval(&self, key: &str, error: &mut JobError) {

@@ -2,7 +2,7 @@
 use crate::Error;
 use ringfence_protocol::{
     ErrorCode, Problem, Reason,
-    api::{AssignedJob, BeginStep, HistoryEvent, HistoryOutcome},
+    api::{BeginStep, HistoryEvent, HistoryOutcome, JobDetails},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ impl DeferredBegins {
     }
 
     /// Takes note of the history. It is empty in the first attempt, and a later one reads it first.
-    pub(super) fn observe(&self, job: &AssignedJob) {
+    pub(super) fn observe(&self, job: &JobDetails) {
         let mut state = self.lock();
         state.known_names.extend(job.history.iter().filter_map(|entry| entry.name.clone()));
         state.is_stopped |= job.attention.is_some()

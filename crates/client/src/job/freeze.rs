@@ -1,6 +1,6 @@
 //! The rejections that a freeze causes at a gateway, at the cluster and at a guard that ignores `frozen`. They only
 //! delay a write.
-use super::held::StrictJob;
+use super::held::HeldJob;
 use crate::{Call, hold::FREEZE_POLL, job_error::JobError, verdict::header};
 use bytes::Bytes;
 use http::Response;
@@ -13,7 +13,7 @@ pub(super) fn is_freeze(problem: &Problem) -> bool {
     problem.error == ErrorCode::Forbidden && problem.field.as_deref() == Some(FIELD)
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Returns whether a write was rejected because the job's lease is frozen. `grant` is the lease's at that time.
     pub(super) async fn is_stopped_by_freeze(&self, response: &Response<Bytes>, grant: &str) -> bool {
         if !response.status().is_client_error() {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Reason, RunId,
-    api::{AssignedJob, HistoryEvent, HistoryUpdate, UpdateHistory},
+    api::{HistoryEvent, HistoryUpdate, JobDetails, UpdateHistory},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use std::{
 
 /// A job that this process holds. Dropping it leaves the job to the next worker.
 #[must_use = "the job is not finished unless `finish` is called"]
-pub struct StrictJob {
+pub struct HeldJob {
     pub(super) id: RunId,
     pub(super) taken: TakenJob,
     pub(super) http: Box<dyn Fn(Request<Bytes>) -> Exchange + Send + Sync>,
@@ -46,7 +46,7 @@ pub struct StrictJob {
     pub(super) is_adopting: AtomicBool,
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Returns the worker's lease and run, for reads and to notice a loss. The history does not see a write that you
     /// send with this grant yourself.
     pub const fn lease(&self) -> &TakenJob {
@@ -125,7 +125,7 @@ impl StrictJob {
     async fn send_update(&self, request: UpdateHistory) -> Result<HistoryUpdate, Error> {
         let send = || self.taken.client().send_event(self.id, &request);
 
-        // The cluster recognizes the sequence number, so a second copy shows what became of the first.
+        // The cluster recognizes the sequence number, so a resend shows what became of the first.
         let update = match send().await {
             Err(error) if error.problem().is_none_or(|problem| problem.status >= 500) => send().await,
             result => result,
@@ -139,12 +139,12 @@ impl StrictJob {
         update
     }
 
-    pub(super) async fn read(&self) -> Result<AssignedJob, Error> {
+    pub(super) async fn read(&self) -> Result<JobDetails, Error> {
         Ok(self.observe(self.taken.client().job(self.id).await?.body))
     }
 
     /// Takes note of the job as the cluster has returned it.
-    pub(super) fn observe(&self, job: AssignedJob) -> AssignedJob {
+    pub(super) fn observe(&self, job: JobDetails) -> JobDetails {
         self.begins.observe(&job);
         self.known.invalidate();
         self.moves.translate_job(job)
@@ -172,9 +172,9 @@ fn advise_to_stop(mut error: JobError) -> JobError {
     error
 }
 
-impl fmt::Debug for StrictJob {
+impl fmt::Debug for HeldJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StrictJob")
+        f.debug_struct("HeldJob")
             .field("id", &self.id)
             .field("attempt", &self.taken.attempt())
             .finish_non_exhaustive()

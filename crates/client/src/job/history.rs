@@ -1,5 +1,5 @@
 //! Resuming: the history as data and as text, for an agent that plans afresh.
-use super::{held::StrictJob, write::JobWrite};
+use super::{held::HeldJob, write::JobWrite};
 use crate::{
     Client, Error,
     job_error::{JobError, invalid},
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Response;
 use ringfence_protocol::{
     ErrorCode, RunId,
-    api::{AssignedJob, HistoryEntry, HistoryEvent, HistoryOutcome, ResumeJob, StepResolution},
+    api::{HistoryEntry, HistoryEvent, HistoryOutcome, JobDetails, ResumeJob, StepResolution},
 };
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -22,12 +22,12 @@ const MAX_EXCERPT_CHARS: usize = 200;
 /// An attempt that has the job's history, and whose writes are all new.
 #[derive(Debug)]
 pub struct Resumed<'a> {
-    worker: &'a StrictJob,
+    worker: &'a HeldJob,
     /// The job, with the history of the earlier attempts. [`describe`] turns it into text for a prompt.
-    pub job: AssignedJob,
+    pub job: JobDetails,
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Returns the history, in which unknown outcomes have been determined where that is possible.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl<'a> Resumed<'a> {
 impl Client {
     /// Returns a job once the gateways have reported its writes, or have had time to.
     #[doc(hidden)]
-    pub async fn job_after_reports(&self, id: RunId) -> Result<AssignedJob, Error> {
+    pub async fn job_after_reports(&self, id: RunId) -> Result<JobDetails, Error> {
         let deadline = Instant::now() + REPORT_WAIT;
         loop {
             let job = self.job(id).await?.body;
@@ -90,13 +90,13 @@ impl Client {
 
 /// Lists a job's writes with their outcomes, one on each line.
 #[must_use]
-pub fn describe(job: &AssignedJob) -> String {
+pub fn describe(job: &JobDetails) -> String {
     describe_with_responses(job, &BTreeMap::new())
 }
 
 /// Like [`describe`], with the start of each response from [`Resumed::responses`].
 #[must_use]
-pub fn describe_with_responses(job: &AssignedJob, responses: &BTreeMap<u64, Response<Bytes>>) -> String {
+pub fn describe_with_responses(job: &JobDetails, responses: &BTreeMap<u64, Response<Bytes>>) -> String {
     let line = |entry: &HistoryEntry| {
         let line = describe_entry(entry)?;
         let Some(body) = responses.get(&entry.number).map(Response::body).filter(|body| !body.is_empty())

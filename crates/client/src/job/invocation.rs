@@ -58,7 +58,7 @@ impl JobWrite<'_> {
         };
 
         if *resends == MAX_RESENDS {
-            // The last copy's rejection says nothing about the first.
+            // The last send's rejection says nothing about the first.
             (self.finding, self.last_evidence) = (None, None);
             let error = invocation.note_unknown(IdempotencyKey::from_text(&self.entry.key).ok(), &last);
             return Err(SendError::NoAnswer(error.to_string()).into());
@@ -71,7 +71,7 @@ impl JobWrite<'_> {
 
     /// Prepares for the next invocation, which can decide on another write or on none.
     ///
-    /// If a copy of the rejected write can still arrive, the cluster keeps its key, and does not finish the step without it.
+    /// If a send of the rejected write can still arrive, the cluster keeps its key, and does not finish the step without it.
     #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "the call needs the HTTP client"))]
     pub(super) fn forget_conflict(&mut self) {
         // The request for approval has the old positions, so the next write needs another key.

@@ -2,7 +2,7 @@
 use super::{
     addresses::{declaration_for, origin_of},
     advice::{label_of, warn_of_origin},
-    held::StrictJob,
+    held::HeldJob,
 };
 use crate::{
     SendError,
@@ -17,7 +17,7 @@ use http::{Request, Response};
 use ringfence_protocol::{
     ErrorCode, GRANT_HEADER, Name, OperationState,
     api::{
-        AssignedJob, FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, LookupResult,
+        FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, JobDetails, Lookup, LookupResult,
         WriteFinding,
     },
 };
@@ -77,7 +77,7 @@ fn finding_kind(entry: &HistoryEntry, found: &LookupResult) -> Option<FindingKin
 }
 
 /// Groups the writes that a guard can have, so that one lookup covers each group.
-pub(super) fn lookup_batches<'a>(job: &StrictJob, history: &'a [HistoryEntry]) -> Vec<Vec<&'a HistoryEntry>> {
+pub(super) fn lookup_batches<'a>(job: &HeldJob, history: &'a [HistoryEntry]) -> Vec<Vec<&'a HistoryEntry>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for entry in history.iter().filter(|it| it.operation.is_none() && it.outcome != HistoryOutcome::Lost) {
         // The service of a resolved step may be gone.
@@ -90,15 +90,15 @@ pub(super) fn lookup_batches<'a>(job: &StrictJob, history: &'a [HistoryEntry]) -
     groups.values().flat_map(|entries| entries.chunks(Lookup::MAX_KEYS)).map(<[_]>::to_vec).collect()
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Compares the history with the records of the guarded services, reports the differences, and returns the result.
-    pub(super) async fn settle(&self) -> Result<AssignedJob, JobError> {
+    pub(super) async fn settle(&self) -> Result<JobDetails, JobError> {
         let job = self.observe(self.taken.client().job_after_reports(self.id).await?);
         Ok(if self.report_differences(&job.history).await? { self.read().await? } else { job })
     }
 
     /// Like [`Self::settle`], before the job ends. Returns `None` if the worker knew the history, and all of it stands.
-    pub(super) async fn settle_at_end(&self) -> Result<Option<AssignedJob>, JobError> {
+    pub(super) async fn settle_at_end(&self) -> Result<Option<JobDetails>, JobError> {
         self.begins.stop("await it before the job ends")?;
         let Some(history) = self.known.history() else { return self.settle().await.map(Some) };
         Ok(if self.report_differences(&history).await? { Some(self.read().await?) } else { None })

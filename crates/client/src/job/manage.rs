@@ -2,13 +2,13 @@
 use crate::{ApiResponse, Call, Client, Error, Listing};
 use ringfence_protocol::{
     ErrorCode, Reason, RunId,
-    api::{AssignedJob, JobFilter, JobState},
+    api::{JobDetails, JobFilter, JobState},
 };
 
 /// A job can expire, pause or continue between the read of its state and the request to end it.
 const MAX_CANCEL_ROUNDS: usize = 3;
 
-fn convert_pause(job: &mut AssignedJob) {
+fn convert_pause(job: &mut JobDetails) {
     if job.is_paused && job.state == JobState::Expired {
         job.state = JobState::Paused;
     }
@@ -19,7 +19,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::send`].
-    pub async fn job(&self, id: RunId) -> Result<ApiResponse<AssignedJob>, Error> {
+    pub async fn job(&self, id: RunId) -> Result<ApiResponse<JobDetails>, Error> {
         let mut response = self.ask(Call::get(format!("/v1/assignments/{id}"))).await?;
         convert_pause(&mut response.body);
         Ok(response)
@@ -37,7 +37,7 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn jobs(&self) -> Listing<AssignedJob> {
+    pub fn jobs(&self) -> Listing<JobDetails> {
         Listing::new(self, "/v1/assignments", convert_pause)
     }
 
@@ -48,7 +48,7 @@ impl Client {
     /// # Errors
     /// Returns `invalid_transition` if this client's take of `id` has failed, and that ID has expired or its job has stopped or
     /// continued under another. So a queue's late message cancels nothing. See also [`Client::send`].
-    pub async fn cancel_job(&self, id: RunId) -> Result<ApiResponse<AssignedJob>, Error> {
+    pub async fn cancel_job(&self, id: RunId) -> Result<ApiResponse<JobDetails>, Error> {
         self.cancel_by_id(id, None).await
     }
 
@@ -63,7 +63,7 @@ impl Client {
         &self,
         id: RunId,
         only_this_id: bool,
-    ) -> Result<ApiResponse<AssignedJob>, Error> {
+    ) -> Result<ApiResponse<JobDetails>, Error> {
         self.cancel_by_id(id, Some(only_this_id)).await
     }
 
@@ -71,7 +71,7 @@ impl Client {
         &self,
         id: RunId,
         only_this_id: Option<bool>,
-    ) -> Result<ApiResponse<AssignedJob>, Error> {
+    ) -> Result<ApiResponse<JobDetails>, Error> {
         let (reason, mut rounds) = (Reason::shortened("canceled"), 0);
         loop {
             // Reading it first also keeps the ID of an ordinary run from ending that run.
@@ -79,7 +79,7 @@ impl Client {
             if let Some(later) = job.body.continued_by {
                 job = self.job(later).await?;
             }
-            let AssignedJob { id: latest, state, is_stopped, .. } = job.body;
+            let JobDetails { id: latest, state, is_stopped, .. } = job.body;
             if matches!(state, JobState::Finished | JobState::Canceled) {
                 return Ok(job);
             }
@@ -110,7 +110,7 @@ impl Client {
     }
 }
 
-impl Listing<AssignedJob> {
+impl Listing<JobDetails> {
     /// Selects the jobs in a [`JobState`], or those that are [ready](JobFilter::Ready) or [stuck](JobFilter::Stuck).
     pub fn state(self, state: impl Into<JobFilter>) -> Self {
         self.filter("state", state.into().as_str())

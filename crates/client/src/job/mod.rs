@@ -1,11 +1,11 @@
 //! The worker of a job, which neither skips nor repeats a write when the job is retried.
 //!
-//! A job either makes each write in a named [step](StrictJob::step), or [resumes](StrictJob::resume) from its history.
+//! A job either makes each write in a named [step](HeldJob::step), or [resumes](HeldJob::resume) from its history.
 //!
 //! ```no_run
-//! use ringfence_client::job::{JobError, StrictJob};
+//! use ringfence_client::job::{JobError, HeldJob};
 //!
-//! async fn ship(job: StrictJob, order: u64) -> Result<(), Box<dyn std::error::Error>> {
+//! async fn ship(job: HeldJob, order: u64) -> Result<(), Box<dyn std::error::Error>> {
 //!     let request = http::Request::post(format!("https://shop.example/orders/{order}/ship")).body("".into())?;
 //!     job.step("ship", &order, async |write| match write.to_guard(request).await {
 //!         Ok(_) | Err(JobError::AlreadyWritten(_)) => Ok(()),
@@ -45,7 +45,7 @@ mod write;
 
 pub use crate::{first_write::FirstWrite, job_error::JobError, pending::PendingApproval};
 pub use builder::JobBuilder;
-pub use held::StrictJob;
+pub use held::HeldJob;
 pub use history::{Resumed, describe, describe_with_responses};
 pub use ringfence_protocol::api::{JobFilter, JobState, StuckBecause};
 #[cfg(feature = "reqwest")]

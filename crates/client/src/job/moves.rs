@@ -5,7 +5,7 @@
 use super::{
     addresses::origin_of,
     advice::label_of,
-    held::StrictJob,
+    held::HeldJob,
     lookup::{Found, lookup_batches},
     probe_results::database_of,
     step_call::{StepCall, digest_of},
@@ -13,7 +13,7 @@ use super::{
 use crate::{
     SendError,
     job_error::JobError,
-    route::{DATABASE, has_mark, is_unwritten},
+    route::{DATABASE, has_flag, is_unwritten},
 };
 use ringfence_protocol::{
     ErrorCode,
@@ -26,7 +26,7 @@ fn identity_of(found: &Found) -> Option<&str> {
     found.guard.as_ref().map(|guard| database_of(guard).unwrap_or(guard.as_str()))
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Begins a step. Its arguments can contain the service's URL, and the cluster has only their digest.
     pub(super) async fn record_begin(&self, call: StepCall) -> Result<HistoryUpdate, JobError> {
         if self.moves.origins.is_empty() {
@@ -122,7 +122,7 @@ impl StrictJob {
             if let Some(recorded) = entry.guard.as_ref().and_then(database_of) {
                 return Some(recorded == database);
             }
-            if entry.route.as_deref().is_some_and(|route| has_mark(route, DATABASE)) {
+            if entry.route.as_deref().is_some_and(|route| has_flag(route, DATABASE)) {
                 return Some(!self.is_other_database(entry, found));
             }
         }

@@ -3,7 +3,7 @@
 //! A probe must not spend a single-use token. The caller's `http` may pass a login by itself, so nothing shows that
 //! there is none. The worker therefore probes with a credential only after the write, which has used it.
 use super::{
-    held::StrictJob,
+    held::HeldJob,
     probe_results::{Probes, Subject, database_of},
 };
 use crate::{
@@ -41,7 +41,7 @@ fn have_other_databases([first, second]: &[BTreeSet<Name>; 2]) -> bool {
 }
 
 // An outage is no evidence, so a failed probe leaves a route as it is.
-impl StrictJob {
+impl HeldJob {
     /// Returns the write's route, if a part without a usual name selects its database.
     pub(super) async fn probe_before_write(&self, target: &str, parts: &[Part]) -> Option<WriteRoute> {
         let write = self.subject(target, parts);

@@ -1,8 +1,8 @@
 //! Sends each lookup to the database of its write, and knows when it cannot show that it has.
-use super::{held::StrictJob, lookup::Found, probe_results::database_of, probes::Verdict};
+use super::{held::HeldJob, lookup::Found, probe_results::database_of, probes::Verdict};
 use crate::{
     job_error::JobError,
-    route::{DATABASE, Part, SELECTS, digests_of, has_mark, is_unwritten, stored_parts},
+    route::{DATABASE, Part, SELECTS, digests_of, has_flag, is_unwritten, stored_parts},
 };
 use ringfence_protocol::{
     Name,
@@ -25,7 +25,7 @@ pub(super) enum ResendCheck {
 /// Whether an entry is a resumed write that no lookup has found. A status can mean a spent key.
 pub(super) fn is_missing(entry: &HistoryEntry) -> bool {
     let is_out_of_reach = entry.outcome == HistoryOutcome::Unknown
-        && entry.route.as_deref().is_some_and(|route| has_mark(route, SELECTS));
+        && entry.route.as_deref().is_some_and(|route| has_flag(route, SELECTS));
     (is_unwritten(entry) || is_out_of_reach)
         && entry.status.is_none()
         && entry.called_in.is_none()
@@ -33,7 +33,7 @@ pub(super) fn is_missing(entry: &HistoryEntry) -> bool {
         && entry.resolution.is_none()
 }
 
-impl StrictJob {
+impl HeldJob {
     pub(super) fn sent_parts(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Part>>> {
         self.sent_parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -92,15 +92,15 @@ impl StrictJob {
         !self.is_routing_declared
     }
 
-    /// Returns the digests of a route that has this mark. A worker's declaration overrules any probe.
-    fn probed(&self, route: Option<&WriteRoute>, mark: &str) -> Digests {
-        let route = route.filter(|it| self.has_probes() && has_mark(it, mark));
+    /// Returns the digests of a route that has this flag. A worker's declaration overrules any probe.
+    fn probed(&self, route: Option<&WriteRoute>, flag: &str) -> Digests {
+        let route = route.filter(|it| self.has_probes() && has_flag(it, flag));
         route.map(|it| digests_of(self.name(), it)).unwrap_or_default()
     }
 
-    fn has_probed(&self, entry: &HistoryEntry, mark: &str, parts: &[Part]) -> bool {
+    fn has_probed(&self, entry: &HistoryEntry, flag: &str, parts: &[Part]) -> bool {
         let digests: Digests = parts.iter().map(|part| part.digested(self.name())).collect();
-        self.probed(entry.route.as_deref(), mark).is_subset(&digests)
+        self.probed(entry.route.as_deref(), flag).is_subset(&digests)
     }
 
     fn identity(&self, parts: &[Part]) -> Digests {
@@ -136,7 +136,7 @@ impl StrictJob {
 
         // The worker may stop before it can probe for this request, so it keeps what is known of the database.
         let was_probed =
-            [SELECTS, DATABASE].iter().any(|mark| !self.probed(entry.route.as_deref(), mark).is_empty());
+            [SELECTS, DATABASE].iter().any(|flag| !self.probed(entry.route.as_deref(), flag).is_empty());
         let keeps_route = was_probed && self.probed(route, SELECTS).is_empty();
         Ok(ResendCheck::Allowed(if keeps_route { entry.route } else { route.cloned().map(Box::new) }))
     }

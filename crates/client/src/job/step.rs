@@ -1,6 +1,6 @@
 //! Runs and replays the steps of a job.
 use super::{
-    held::StrictJob,
+    held::HeldJob,
     step_call::{StepCall, call_of, rerunnable_call},
     step_reads,
     write::{self, JobWrite},
@@ -28,7 +28,7 @@ tokio::task_local! {
     static STEPPING: RunId;
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Runs a function that may make one write, unless an attempt has finished this step. Then it returns that result.
     ///
     /// `arguments` identify the effect, and must be the same in every attempt. The cluster stores the result, which
@@ -322,7 +322,7 @@ fn check_not_nested(run: RunId, step: &impl fmt::Display) -> Result<(), JobError
     Ok(())
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Fails with the recorded refusal of a step, if it has one.
     pub(super) async fn replay_refusal(&self, step: &Reason) -> Result<(), JobError> {
         let Some((entry, fallback)) = self.refusals.find(step) else { return Ok(()) };

@@ -45,7 +45,7 @@ pub(super) fn stored(reads: &StepReads, is_draft: bool) -> Option<String> {
     } else if changes.is_empty() {
         Vec::new()
     } else {
-        // The step leaves no copy, but its write has outdated those of other steps.
+        // The step leaves no read result, but its write has outdated those of other steps.
         vec![with(serde_json::json!({}), changes), with(serde_json::json!({}), writes)]
     };
     choices.into_iter().map(|value| value.to_string()).find(|text| text.len() <= MAX_BYTES)
@@ -60,7 +60,7 @@ fn saved_in(stored: Option<&str>) -> Option<Saved> {
     serde_json::from_str::<Stored>(stored?).ok().map(|stored| stored.reads)
 }
 
-/// Gives a task the effect of a replayed step's requests on its copies.
+/// Gives a task the effect of a replayed step's requests on its read results.
 pub(super) fn replay_requests(task: &TaskReads, entry: &HistoryEntry, stored: Option<&str>) {
     #[derive(Default, Deserialize)]
     #[serde(default)]
@@ -73,7 +73,7 @@ pub(super) fn replay_requests(task: &TaskReads, entry: &HistoryEntry, stored: Op
     task.replay_requests(target, &stored.read_urls, &stored.changes);
 }
 
-/// The facts about an attempt's steps that decide whether a step's reads renew their resources.
+/// The facts about an attempt's steps that decide whether a step's reads refresh their resources.
 #[derive(Debug, Default)]
 pub(super) struct JobReads(Mutex<State>);
 

@@ -1,5 +1,5 @@
 //! Taking a job, and the other requests about its history that need no worker.
-use super::{deferral, held::StrictJob, known, refused, step_reads};
+use super::{deferral, held::HeldJob, known, refused, step_reads};
 use crate::{
     Call, Client, Error, SendError,
     hold::JobSource,
@@ -38,7 +38,7 @@ impl Client {
         terms: &TakeAssignment,
         wait: Duration,
         http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
-    ) -> Result<StrictJob, JobError>
+    ) -> Result<HeldJob, JobError>
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
@@ -59,7 +59,7 @@ impl Client {
         wait: Duration,
         routing: &[&str],
         http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
-    ) -> Result<StrictJob, JobError>
+    ) -> Result<HeldJob, JobError>
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
@@ -83,14 +83,14 @@ impl Client {
         routing: Option<&[&str]>,
         moved: &[(&str, &str)],
         http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
-    ) -> Result<StrictJob, JobError>
+    ) -> Result<HeldJob, JobError>
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
-        self.take_strict_job(JobSource::Assigned(id), terms, wait, routing, moved, http).await
+        self.take_held_job(JobSource::Assigned(id), terms, wait, routing, moved, http).await
     }
 
-    pub(super) async fn take_strict_job<F>(
+    pub(super) async fn take_held_job<F>(
         &self,
         source: JobSource,
         terms: &TakeAssignment,
@@ -98,7 +98,7 @@ impl Client {
         routing: Option<&[&str]>,
         moved: &[(&str, &str)],
         http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
-    ) -> Result<StrictJob, JobError>
+    ) -> Result<HeldJob, JobError>
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
@@ -110,7 +110,7 @@ impl Client {
         let taken = self.take_from(source, terms, wait).await?;
         Box::pin(taken.wait_while_frozen()).await?;
 
-        let mut job = StrictJob {
+        let mut job = HeldJob {
             id: taken.job_id(),
             known: known::KnownEntries::of(&taken),
             taken,
@@ -133,7 +133,7 @@ impl Client {
         };
         if job.taken.attempt() > 1 {
             Box::pin(job.check_moves()).await?;
-            // A `begin` clears the mark of a stale step, so it is read here.
+            // A `begin` clears the flag of a stale step, so it is read here.
             let history = job.settle().await?.history;
             history.iter().for_each(|entry| job.reads.note_end(entry));
             job.refusals = refused::Refusals::of(&history);
@@ -141,10 +141,10 @@ impl Client {
         Ok(job)
     }
 
-    /// Marks a step as done, or as to be run again.
+    /// Records a step as done, or as to be run again.
     ///
     /// # Errors
-    /// Returns `invalid_transition` while a worker holds the job, or a copy of the step's write can still take effect.
+    /// Returns `invalid_transition` while a worker holds the job, or a send of the step's write can still take effect.
     /// See also [`Client::send`].
     pub async fn resolve_step(&self, id: RunId, resolution: &ResolveStep) -> Result<(), Error> {
         self.send(Call::post(format!("/v1/assignments/{id}/resolve"), resolution)).await.map(drop)
@@ -161,6 +161,6 @@ impl Client {
     }
 
     pub(super) async fn send_event(&self, id: RunId, update: &UpdateHistory) -> Result<HistoryUpdate, Error> {
-        Ok(self.ask(Call::renewal(format!("/v1/assignments/{id}/history"), update)).await?.body)
+        Ok(self.ask(Call::idempotent_post(format!("/v1/assignments/{id}/history"), update)).await?.body)
     }
 }

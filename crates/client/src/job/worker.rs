@@ -1,7 +1,7 @@
 //! A worker whose requests go through reqwest.
 use super::{
     addresses::Moves,
-    held::StrictJob,
+    held::HeldJob,
     step::require_entry,
     step_call::{StepCall, call_of, rerunnable_call},
     write::JobWrite,
@@ -223,12 +223,12 @@ impl WorkerBuilder {
         let moved: Vec<_> = self.moved.iter().map(|(old, new)| (old.as_str(), new.as_str())).collect();
         let strict = self
             .client
-            .take_strict_job(self.source?, &self.terms, self.wait, routing.as_deref(), &moved, send)
+            .take_held_job(self.source?, &self.terms, self.wait, routing.as_deref(), &moved, send)
             .await?;
         let http = http.with(RefuseOldAddresses(Arc::clone(&strict.moves)));
         let http = http.with(CountReads(Arc::clone(&strict.reads_sent)));
         let token = strict.taken.run().token.as_deref().unwrap_or_default();
-        let http = http.with(MarkGatewayReads(format!("Bearer {token}")));
+        let http = http.with(TagGatewayReads(format!("Bearer {token}")));
         Ok(Job { strict: Arc::new(strict), http, pause: None })
     }
 }
@@ -259,10 +259,10 @@ impl Middleware for CountReads {
 }
 
 /// Has the run's credential, which only a request to the gateway carries.
-struct MarkGatewayReads(String);
+struct TagGatewayReads(String);
 
 #[async_trait::async_trait]
-impl Middleware for MarkGatewayReads {
+impl Middleware for TagGatewayReads {
     async fn handle(
         &self,
         request: reqwest::Request,
@@ -303,7 +303,7 @@ impl IntoFuture for WorkerBuilder {
 
 /// A job that this process holds, with an HTTP client that remembers its reads.
 ///
-/// The steps are those of [`StrictJob`]. Their functions also get that client, to read and to build the request for
+/// The steps are those of [`HeldJob`]. Their functions also get that client, to read and to build the request for
 /// [`JobWrite::send`]. A step's result is stored with its read positions, so a write that is built on a replayed result
 /// is checked against the reads of the attempt that made it.
 ///
@@ -328,7 +328,7 @@ impl IntoFuture for WorkerBuilder {
 #[derive(Debug, Clone)]
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct Job {
-    strict: Arc<StrictJob>,
+    strict: Arc<HeldJob>,
     http: Http,
     /// The outcome of this attempt's pause. There is no clone at that time.
     pause: Option<Result<(), Error>>,
@@ -348,7 +348,7 @@ impl Job {
     /// Returns the variables with which another client makes the write of the running step.
     ///
     /// # Errors
-    /// See [`StrictJob::env`].
+    /// See [`HeldJob::env`].
     pub async fn env(&self) -> Result<Vec<(&'static str, String)>, JobError> {
         self.strict.env().await
     }
@@ -361,7 +361,7 @@ impl Job {
     /// Runs a function that may make one write, unless an attempt has finished this step. Then it returns that result.
     ///
     /// # Errors
-    /// See [`StrictJob::step`].
+    /// See [`HeldJob::step`].
     ///
     /// # Cancel safety
     /// If the future is dropped, only a later attempt can finish the job.
@@ -374,10 +374,10 @@ impl Job {
         self.run_step(call_of(name, None, arguments)?, function).await.and_then(require_entry)
     }
 
-    /// Like [`Self::step`], for a function that is safe to run again. See [`StrictJob::rerunnable_step`].
+    /// Like [`Self::step`], for a function that is safe to run again. See [`HeldJob::rerunnable_step`].
     ///
     /// # Errors
-    /// See [`StrictJob::step`].
+    /// See [`HeldJob::step`].
     pub async fn rerunnable_step<T: Serialize + DeserializeOwned, E: From<JobError>>(
         &mut self,
         name: &str,
@@ -391,7 +391,7 @@ impl Job {
     /// no effect.
     ///
     /// # Errors
-    /// See [`StrictJob::undo`].
+    /// See [`HeldJob::undo`].
     pub async fn undo<T: Serialize + DeserializeOwned, E: From<JobError>>(
         &mut self,
         name: &str,
@@ -416,7 +416,7 @@ impl Job {
     /// Checks that the guarded services still have the job's writes, and finishes it.
     ///
     /// # Errors
-    /// Fails, and leaves the job to the next worker, if a clone still exists. See also [`StrictJob::finish`].
+    /// Fails, and leaves the job to the next worker, if a clone still exists. See also [`HeldJob::finish`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the job is either finished or left to the next worker.
@@ -425,7 +425,7 @@ impl Job {
         Arc::try_unwrap(self.strict).map_err(|shared| give_up_shared(&shared))?.finish().await
     }
 
-    /// Frees the job's write set, and keeps its history. See [`StrictJob::pause_for`] for `approvals`, which can be
+    /// Frees the job's write set, and keeps its history. See [`HeldJob::pause_for`] for `approvals`, which can be
     /// empty. Any later step fails with [`ErrorKind::JobPaused`](crate::ErrorKind::JobPaused).
     ///
     /// # Errors
@@ -464,7 +464,7 @@ impl Job {
     }
 }
 
-fn give_up_shared(job: &StrictJob) -> JobError {
+fn give_up_shared(job: &HeldJob) -> JobError {
     job.taken.give_up();
     invalid("a clone of the job may still run a step; drop every clone before the job ends")
 }

@@ -2,7 +2,7 @@
 use super::{
     advice::warn_of_origin,
     approval::{self, DENIED_HEADER, Decision},
-    held::StrictJob,
+    held::HeldJob,
     routing::{ResendCheck, is_missing},
     step_call::sha256_hex,
 };
@@ -41,7 +41,7 @@ const DECLARE_ROUTING: &str = ". The two requests seem to reach different databa
 /// The permission to make one write. After an error, the same write can be sent again.
 #[derive(Debug)]
 pub struct JobWrite<'a> {
-    pub(super) job: &'a StrictJob,
+    pub(super) job: &'a HeldJob,
     announcement: SendWrite,
     pub(super) entry: HistoryEntry,
     /// An outcome that the cluster does not have yet. A step reports it with its end.
@@ -135,7 +135,7 @@ fn stale_condition(
 
 impl<'a> JobWrite<'a> {
     pub(super) fn of_step(
-        job: &'a StrictJob,
+        job: &'a HeldJob,
         step: Reason,
         entry: HistoryEntry,
         task: Option<TaskReads>,
@@ -143,7 +143,7 @@ impl<'a> JobWrite<'a> {
         Self { task, ..Self::new(job, SendWrite { step: Some(step), ..SendWrite::default() }, entry) }
     }
 
-    pub(super) fn resumed(job: &'a StrictJob, name: Reason, history: &[HistoryEntry]) -> Self {
+    pub(super) fn resumed(job: &'a HeldJob, name: Reason, history: &[HistoryEntry]) -> Self {
         let missing =
             history.iter().filter(|it| it.name.as_ref() == Some(&name) && is_missing(it)).cloned().collect();
         let key = Some(fresh_key().as_str().to_owned());
@@ -151,7 +151,7 @@ impl<'a> JobWrite<'a> {
         Self { missing, ..Self::new(job, announcement, HistoryEntry::default()) }
     }
 
-    fn new(job: &'a StrictJob, announcement: SendWrite, entry: HistoryEntry) -> Self {
+    fn new(job: &'a HeldJob, announcement: SendWrite, entry: HistoryEntry) -> Self {
         let is_unconfirmed = entry.outcome == HistoryOutcome::Unknown;
         Self {
             job,
@@ -310,7 +310,7 @@ impl<'a> JobWrite<'a> {
             let denied = earlier.filter(|it| it.cancel_reason == Some(CancelReason::ApprovalDenied));
             result = Box::pin(self.resend_with_approval(request, result, denied)).await;
         }
-        self.adopt_first_copy(&result);
+        self.adopt_first_send(&result);
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
         self.is_unconfirmed = !self.has_written;
         let is_unanswered =
@@ -331,8 +331,8 @@ impl<'a> JobWrite<'a> {
         result
     }
 
-    /// Lets later steps treat the write as their own work, if only an earlier copy of it has taken effect.
-    fn adopt_first_copy(&self, result: &Result<Response<Bytes>, JobError>) {
+    /// Lets later steps treat the write as their own work, if only an earlier send of it has taken effect.
+    fn adopt_first_send(&self, result: &Result<Response<Bytes>, JobError>) {
         let Some(positions) = &self.positions else { return };
         match result {
             Ok(replay) if replay.headers().contains_key(REPLAYED_HEADER) => positions.adopt(replay.headers()),
@@ -439,7 +439,7 @@ impl<'a> JobWrite<'a> {
                 Decision::Approved(None) => return self.exchange(request).await,
                 Decision::Outdated => {}
                 Decision::Spent => {
-                    // An approved copy under this key may still be on its way.
+                    // An approved send under this key may still be on its way.
                     let history = self.job.settle().await?.history;
                     if !history
                         .iter()
@@ -519,7 +519,7 @@ impl<'a> JobWrite<'a> {
 
         self.job.sent_parts().insert(self.entry.key.clone(), parts);
 
-        let had_copy = mem::replace(&mut self.is_in_doubt, true);
+        let had_send = mem::replace(&mut self.is_in_doubt, true);
         let mut sent = (self.job.http)(self.authorized(request)?).await;
         let kind = match &mut sent {
             Ok(response) => self.evidence_of(response),
@@ -527,7 +527,7 @@ impl<'a> JobWrite<'a> {
             Err(SendError::NoAnswer(_)) => None,
         };
         tracing::debug!(self.entry.number, ?kind, "a write was sent");
-        self.is_in_doubt = kind.is_none_or(|kind| kind == FindingKind::Rejected && had_copy);
+        self.is_in_doubt = kind.is_none_or(|kind| kind == FindingKind::Rejected && had_send);
         let response = sent.as_ref().ok();
         self.stale =
             response.and_then(|response| stale_condition(request, response, self.invocation.is_some()));
@@ -562,8 +562,8 @@ impl<'a> JobWrite<'a> {
                 .unwrap_or_else(|| JobError::Status(Box::new(response))));
         }
 
-        // The cluster can know of a lost copy's success, whose response an invocation still gets from a resend.
-        if self.invocation.is_some() && Verdict::of(&response, Earlier::followed(had_copy)).needs_resend {
+        // The cluster can know of a lost send's success, whose response an invocation still gets from a resend.
+        if self.invocation.is_some() && Verdict::of(&response, Earlier::followed(had_send)).needs_resend {
             return Err(JobError::Status(Box::new(response)));
         }
         let may_be_done = kind == Some(FindingKind::Done) || self.entry.outcome == HistoryOutcome::Done;
@@ -581,7 +581,7 @@ impl<'a> JobWrite<'a> {
         }
     }
 
-    /// Like [`evidence`]. An invocation knows of every copy, because it resends each write that may be lost.
+    /// Like [`evidence`]. An invocation knows of every send, because it resends each write that may be lost.
     fn evidence_of(&self, response: &mut Response<Bytes>) -> Option<FindingKind> {
         let usual = evidence(response);
         if usual.is_some() || self.invocation.is_none() {
@@ -651,7 +651,7 @@ impl<'a> JobWrite<'a> {
             return Ok(());
         }
         if is_unguarded(&self.entry) {
-            // The worker may have stopped between the mark and the finding.
+            // The worker may have stopped between the flag and the finding.
             self.finding = Some(self.finding_of(FindingKind::Done));
             return Err(self.already_written().await?.unwrap_or(JobError::AlreadyWritten(Box::default())));
         }

@@ -1,7 +1,7 @@
-//! Finds the copies that a task's own writes have outdated.
+//! Finds the read results that a task's own writes have outdated.
 //!
 //! A task's own changes do not conflict. So after `POST /orders` has lowered the stock of a product, a PUT of an earlier
-//! copy of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the PUT sends them
+//! earlier read of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the PUT sends them
 //! back, so that its own resource conflicts if it is one of them.
 //!
 //! Without a whole list, only the URLs are left: `POST /orders/1/ship` can have changed `/orders/1`. A PUT there counts
@@ -70,7 +70,7 @@ impl Actions {
 
         let write = [WRITE, url, subject].into_iter().map(str::to_owned).chain(changed);
         let mut events: Vec<ChangeEvent> = vec![write.collect()];
-        // The body of a PUT is the task's new copy of that URL.
+        // The body of a PUT is the task's new version of that URL.
         if is_save {
             events.push(vec![READ.to_owned(), url.to_owned()]);
         }
@@ -99,14 +99,14 @@ impl Actions {
         }
     }
 
-    /// Returns whether a write below the URL had outdated the task's copy.
+    /// Returns whether a write below the URL had outdated the task's read result.
     pub(super) fn note_read(&mut self, url: &str) -> bool {
         let was_outdated = self.is_outdated(url);
         self.outdated.remove(url);
         was_outdated
     }
 
-    /// Takes note of a read, and returns its events. A direct read renews its resources for every URL.
+    /// Takes note of a read, and returns its events. A direct read refreshes its resources for every URL.
     pub(super) fn note_shown<T>(&mut self, url: &str, direct: &Ordered<T>) -> Vec<ChangeEvent> {
         let mut names: Vec<String> = direct.entries().iter().map(|(name, _)| name.clone()).collect();
         if names.is_empty() {

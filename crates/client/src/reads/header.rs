@@ -41,7 +41,7 @@ pub(super) struct PositionHeader {
     /// The direct reads by resource, oldest first.
     pub(super) direct: Ordered<DirectRead>,
     pub(super) writer: Option<String>,
-    /// The resources of which the writer has no current copy, because of its own changes, oldest first.
+    /// The resources of which the writer has no current read result, because of its own changes, oldest first.
     pub(super) outdated: Vec<String>,
     /// For a body that was first sent before a direct read, the position on which it was then based.
     pub(super) bodies: Ordered<String>,

@@ -117,7 +117,7 @@ struct Task {
     step: Option<Step>,
 }
 
-/// A step that runs again because of a 412, so that all of its direct reads are renewals.
+/// A step that runs again because of a 412, so that all of its direct reads are rereads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Redone {
     /// Its new result replaces the old one, so they count for every later step.
@@ -129,7 +129,7 @@ pub(crate) enum Redone {
 #[derive(Debug)]
 struct Step {
     redone: Option<Redone>,
-    renewed: Ordered<DirectRead>,
+    rereads: Ordered<DirectRead>,
     /// The URLs that it has read after a write below them.
     read_urls: Vec<String>,
     /// The resources that its writes have changed, and its reads of changed ones.
@@ -177,7 +177,7 @@ impl TaskReads {
         SentAfter(sent_after): SentAfter,
     ) {
         let header = PositionHeader::parse(&positions_in(headers));
-        // The calling task has not seen this read, so it renews none of that task's copies.
+        // The calling task has not seen this read, so it refreshes none of that task's reads.
         if let Some(invocation) = &self.invocation {
             lock(&self.run.0).note_read(location, &header);
             return lock(&invocation.reads).note_read(header, sent_after);
@@ -199,18 +199,18 @@ impl TaskReads {
             }
 
             for (name, read) in header.direct.entries() {
-                let unrenewed = step.as_ref().filter(|step| step.renewed.get(name).is_none());
-                match unrenewed.and_then(|step| step.redone) {
+                let unrefreshed = step.as_ref().filter(|step| step.rereads.get(name).is_none());
+                match unrefreshed.and_then(|step| step.redone) {
                     Some(Redone::Draft) => reader.await_read(name),
                     Some(Redone::RejectedStep) => {
                         reader.await_retry(CURRENT_STEP, std::slice::from_ref(name));
                     }
                     None => {}
                 }
-                if reader.renew(name, read)
+                if reader.refresh(name, read)
                     && let Some(step) = step.as_mut()
                 {
-                    step.renewed.set(name, read.clone());
+                    step.rereads.set(name, read.clone());
                 }
             }
         });
@@ -248,11 +248,11 @@ impl TaskReads {
 
     pub(crate) fn begin_step(&self, redone: Option<Redone>) -> StepReads {
         lock(&self.task).step =
-            Some(Step { redone, renewed: Ordered::default(), read_urls: Vec::new(), changes: Vec::new() });
+            Some(Step { redone, rereads: Ordered::default(), read_urls: Vec::new(), changes: Vec::new() });
         StepReads(self.clone())
     }
 
-    /// A replayed write outdates the copies that it has changed, as when it was sent. `target` is its method and URL.
+    /// A replayed write outdates the read results that it has changed, as when it was sent. `target` is its method and URL.
     pub(crate) fn replay_requests(
         &self,
         target: Option<&str>,
@@ -296,12 +296,12 @@ impl StepReads {
         lock(&self.0.task).step.as_ref().map(|step| step.changes.clone()).unwrap_or_default()
     }
 
-    /// Returns the headers for the step's result, with its renewals and without them.
+    /// Returns the headers for the step's result, with its rereads and without them.
     pub(crate) fn save(&self) -> [Saved; 2] {
         self.0.with(|run, Task { reader, step }| {
             let none = Ordered::default();
-            let renewed = reader.shared_of(step.as_ref().map_or(&none, |step| &step.renewed));
-            [run.save(reader, &renewed), run.save(reader, &none)]
+            let rereads = reader.shared_of(step.as_ref().map_or(&none, |step| &step.rereads));
+            [run.save(reader, &rereads), run.save(reader, &none)]
         })
     }
 }
@@ -360,7 +360,7 @@ impl WriteReads {
         }
     }
 
-    /// Takes note of the response to the first copy of a step's write, which the step did not get at the time.
+    /// Takes note of the response to the first send of a step's write, which the step did not get at the time.
     pub(crate) fn adopt(&self, headers: &HeaderMap) {
         let mut received = PositionHeader::parse(&positions_in(headers));
         received.writer.take_if(|_| !self.is_by_task());
@@ -368,7 +368,7 @@ impl WriteReads {
     }
 
     /// Returns whether the task can continue under the write's ID. An invocation is a writer of its own, unless it has
-    /// had no position: the task then has no older copy, and its edit of a new row must pass.
+    /// had no position: the task then has no older read result, and its edit of a new row must pass.
     fn is_by_task(&self) -> bool {
         match &self.positions {
             Positions::Remembered(write) => write.is_by_task(),
@@ -397,7 +397,7 @@ impl WriteReads {
                     run.note_written(origin, reader, sent, &received, !self.is_by_task());
                 }
             });
-            // The PUT of an invocation gives its task no new copy.
+            // The PUT of an invocation gives its task no new read result.
             self.note_changes(headers, self.is_put && !is_replay && !self.is_in_invocation());
             return false;
         }

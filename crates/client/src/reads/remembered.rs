@@ -23,7 +23,7 @@ const MAX_SHOWN: usize = 10_000;
 /// Stands for the method and URL of every write of the running step.
 pub(super) const CURRENT_STEP: &str = "step";
 const MAX_RETRIES: usize = 1_000;
-const MAX_RENEWED: usize = 2 * MAX_DIRECT_READS;
+const MAX_REREADS: usize = 2 * MAX_DIRECT_READS;
 
 /// The resources that a 412 has named, each with the next direct read of it.
 type Named = Ordered<Option<DirectRead>>;
@@ -38,63 +38,63 @@ pub(super) struct Reader {
     /// Its latest direct read of each resource.
     latest: Ordered<DirectRead>,
     /// These count for all writes.
-    renewed: Named,
-    /// These count for the retry of one write, by method and URL. Other writes may be built on an earlier copy.
+    rereads: Named,
+    /// These count for the retry of one write, by method and URL. Other writes may be built on an earlier read result.
     retries: Ordered<Named>,
 }
 
 impl Reader {
-    /// Lets the next direct read of a resource renew it for all writes.
+    /// Lets the next direct read of a resource refresh it for all writes.
     pub(super) fn await_read(&mut self, resource: &str) {
-        self.renewed.push(resource, None, MAX_RENEWED);
+        self.rereads.push(resource, None, MAX_REREADS);
     }
 
     pub(super) fn await_retry(&mut self, target: &str, resources: &[String]) {
         let mut named = self.retries.get(target).cloned().unwrap_or_default();
         for name in resources {
-            named.push(name, None, MAX_RENEWED);
+            named.push(name, None, MAX_REREADS);
         }
         self.retries.push(target, named, MAX_RETRIES);
     }
 
     /// Takes a read if it is awaited, and returns whether it was.
-    pub(super) fn renew(&mut self, resource: &str, read: &DirectRead) -> bool {
+    pub(super) fn refresh(&mut self, resource: &str, read: &DirectRead) -> bool {
         self.latest.push(resource, read.clone(), MAX_SHOWN);
         let mut was_awaited = false;
-        for named in self.retries.values_mut().chain([&mut self.renewed]) {
+        for named in self.retries.values_mut().chain([&mut self.rereads]) {
             if matches!(named.get(resource), Some(None)) {
-                named.push(resource, Some(read.clone()), MAX_RENEWED);
+                named.push(resource, Some(read.clone()), MAX_REREADS);
                 was_awaited = true;
             }
         }
         was_awaited
     }
 
-    /// Takes note of a success. The next write to that URL may be other work, with an earlier copy.
+    /// Takes note of a success. The next write to that URL may be other work, with an earlier read result.
     pub(super) fn use_up(&mut self, target: &str) {
         self.retries.remove(target);
     }
 
-    /// Returns those of a step's renewals that count for all writes, as they do after its replay.
-    pub(super) fn shared_of(&self, renewed: &Ordered<DirectRead>) -> Ordered<DirectRead> {
+    /// Returns those of a step's rereads that count for all writes, as they do after its replay.
+    pub(super) fn shared_of(&self, rereads: &Ordered<DirectRead>) -> Ordered<DirectRead> {
         let mut shared = Ordered::default();
-        for (name, _) in renewed.entries() {
-            if let Some(Some(read)) = self.renewed.get(name) {
+        for (name, _) in rereads.entries() {
+            if let Some(Some(read)) = self.rereads.get(name) {
                 shared.set(name, read.clone());
             }
         }
         shared
     }
 
-    fn renewals(&self, target: &str) -> Ordered<DirectRead> {
+    fn rereads(&self, target: &str) -> Ordered<DirectRead> {
         let retries = [CURRENT_STEP, target].into_iter().filter_map(|target| self.retries.get(target));
-        let mut renewals = Ordered::default();
-        for (name, read) in self.renewed.entries().iter().chain(retries.flat_map(Ordered::entries)) {
+        let mut all = Ordered::default();
+        for (name, read) in self.rereads.entries().iter().chain(retries.flat_map(Ordered::entries)) {
             if let Some(read) = read {
-                renewals.set(name, read.clone());
+                all.set(name, read.clone());
             }
         }
-        renewals
+        all
     }
 
     fn writer_at(&self, url: &str) -> Option<&String> {
@@ -243,16 +243,16 @@ impl RememberedReads {
         reader.actions.note_write(&write.url);
         let Some(service) = self.services.get(&location.origin) else { return write };
 
-        let renewed = reader.renewals(&write.target);
+        let rereads = reader.rereads(&write.target);
         if is_put {
             write.outdated = reader.actions.outdated_resources(&write.url, self.resources.get(&write.url));
         }
-        write.sent = self.header(service, &renewed);
+        write.sent = self.header(service, &rereads);
         if self.has_unknown_reads {
             write.sent.general = vec![FOREIGN.to_owned()];
         }
         if is_put || method == "PATCH" {
-            self.note_body(&mut write, digest, renewed, reader);
+            self.note_body(&mut write, digest, rereads, reader);
         }
         write.sent.outdated.clone_from(&write.outdated);
 
@@ -267,14 +267,14 @@ impl RememberedReads {
         &self,
         write: &mut PendingWrite,
         digest: &str,
-        renewed: Ordered<DirectRead>,
+        rereads: Ordered<DirectRead>,
         reader: &Reader,
     ) {
         let (own, body) = (self.resources.get(&write.url), format!("{} {digest}", write.url));
         let seen = self.stale_bodies.get(&body);
         write.body = Some(body);
         let Some((seen, rejected)) = seen else {
-            write.seen = renewed;
+            write.seen = rereads;
             if let Some((name, read)) = own.and_then(|name| Some((name, reader.latest.get(name)?))) {
                 write.seen.set(name, read.clone());
             }
@@ -290,15 +290,15 @@ impl RememberedReads {
         }
         write.seen = seen.clone();
 
-        for (name, renewal) in renewed.entries() {
+        for (name, reread) in rereads.entries() {
             // The body does not depend on another row that the handler changes.
             if own.is_some_and(|own| !format!("{name}/").starts_with(&format!("{own}/"))) {
                 continue;
             }
             let position = match seen.get(name) {
-                Some(read) if read.version.is_some() && read.version == renewal.version => None,
+                Some(read) if read.version.is_some() && read.version == reread.version => None,
                 Some(read) => Some(&read.position),
-                None => write.sent.general.iter().find(|it| may_be_of_one_database(it, &renewal.position)),
+                None => write.sent.general.iter().find(|it| may_be_of_one_database(it, &reread.position)),
             };
             if let Some(position) = position {
                 write.sent.bodies.set(name, position.clone());
@@ -323,7 +323,7 @@ impl RememberedReads {
         let Rejection { error, resources, .. } = rejection;
         if error == ErrorCode::StaleVersion.as_str() {
             write.recurrence = resources.iter().find_map(|name| self.recurrence(reader, write, name));
-            resources.iter().for_each(|name| self.conflicts.push(name, None, MAX_RENEWED));
+            resources.iter().for_each(|name| self.conflicts.push(name, None, MAX_REREADS));
             reader.await_retry(&write.target, resources);
             if let Some(body) = &write.body {
                 self.stale_bodies.push(body, (write.seen.clone(), write.sent.clone()), MAX_SHOWN);
@@ -395,7 +395,7 @@ impl RememberedReads {
         reader.has_written |= !is_anothers;
     }
 
-    /// Continues from the first copy of a step's own write, as if its response had not been lost.
+    /// Continues from the first send of a step's own write, as if its response had not been lost.
     ///
     /// With its position, another writer's edit since then conflicts. With its ID, the write itself does not.
     pub(super) fn adopt(&mut self, origin: &str, reader: &mut Reader, received: &PositionHeader) {
@@ -413,12 +413,12 @@ impl RememberedReads {
         }
     }
 
-    /// Returns the headers on which a step's result can be based. `renewed` has the step's renewals.
-    pub(super) fn save(&self, reader: &mut Reader, renewed: &Ordered<DirectRead>) -> Saved {
+    /// Returns the headers on which a step's result can be based. `rereads` has the step's rereads.
+    pub(super) fn save(&self, reader: &mut Reader, rereads: &Ordered<DirectRead>) -> Saved {
         let mut saved = Saved::new();
         for (origin, service) in &self.services {
             reader.ensure_writer();
-            let header = PositionHeader { writer: reader.writer.clone(), ..self.header(service, renewed) };
+            let header = PositionHeader { writer: reader.writer.clone(), ..self.header(service, rereads) };
             saved.insert(origin.clone(), header.to_string());
         }
         saved
@@ -435,9 +435,9 @@ impl RememberedReads {
             self.add(origin, header.general.iter().map(String::as_str));
 
             for (name, read) in header.direct.entries() {
-                let known = reader.renewed.get(name).and_then(Option::as_ref);
+                let known = reader.rereads.get(name).and_then(Option::as_ref);
                 if known.is_none_or(|known| read.position >= known.position) {
-                    reader.renewed.push(name, Some(read.clone()), MAX_RENEWED);
+                    reader.rereads.push(name, Some(read.clone()), MAX_REREADS);
                 }
             }
             // Two tasks with one ID would not conflict with each other.

@@ -69,7 +69,7 @@ fn a_long_header_keeps_its_latest_reads() {
 struct Scenario {
     reads: RememberedReads,
     readers: BTreeMap<String, Reader>,
-    renewed: Ordered<DirectRead>,
+    rereads: Ordered<DirectRead>,
     random_writers: Vec<String>,
 }
 
@@ -90,7 +90,7 @@ fn saved(value: &Value) -> Option<Saved> {
 
 impl Scenario {
     fn apply(&mut self, number: usize, event: &Value, name: &Value) {
-        let Self { reads, readers, renewed, random_writers } = self;
+        let Self { reads, readers, rereads, random_writers } = self;
         let reader = readers.entry(event["reader"].as_str().unwrap_or("main").to_owned()).or_default();
         let origin = event["origin"].as_str().unwrap_or("shop");
         let at =
@@ -102,12 +102,12 @@ impl Scenario {
             reader.actions.note_read(&at(&event["path"]).url());
             reader.actions.note_shown(&at(&event["path"]).url(), &header.direct);
             for (resource, read) in header.direct.entries() {
-                if reader.renew(resource, read) {
-                    renewed.set(resource, read.clone());
+                if reader.refresh(resource, read) {
+                    rereads.set(resource, read.clone());
                 }
             }
         } else if let Some(expected) = event.get("save") {
-            let mut headers = reads.save(reader, renewed);
+            let mut headers = reads.save(reader, rereads);
             headers.values_mut().for_each(|text| *text = named(random_writers, text));
             assert_eq!(Some(headers), saved(expected), "{name}");
         } else if let Some(events) = event.get("replay") {

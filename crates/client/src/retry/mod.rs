@@ -21,7 +21,7 @@ const MAX_INVOCATIONS: u32 = 32;
 const FIRST_DELAY: Duration = Duration::from_millis(10);
 /// Shorter delays let writes starve if dozens of tasks keep writing one row.
 const MAX_DELAY: Duration = Duration::from_secs(5);
-/// The first copy of a request needs time to end.
+/// The first send of a request needs time to end.
 const MIN_RESEND_DELAY: Duration = Duration::from_millis(100);
 
 tokio::task_local! {
@@ -54,7 +54,7 @@ enum WriteState {
     Open(Option<Box<Conflict>>),
     /// A write is in flight, or has or may have taken effect.
     Used,
-    /// An earlier copy of the write has taken effect, and its response is not available.
+    /// An earlier send of the write has taken effect, and its response is not available.
     AlreadyWritten(Box<FirstWrite>),
     /// No resend has shown the write's outcome.
     Unknown(Error),
@@ -125,9 +125,9 @@ impl Invocation {
         }
     }
 
-    /// Returns the key of a write of this call that was rejected, although another copy of it may exist.
+    /// Returns the key of a write of this call that was rejected, although another send of it may exist.
     ///
-    /// That copy can still be on its way, and a handler that chooses its rows can then choose others. Later writes
+    /// That send can still be on its way, and a handler that chooses its rows can then choose others. Later writes
     /// therefore keep the key, so that only one takes effect.
     pub(crate) fn lost_key(&self) -> Option<IdempotencyKey> {
         lock(&self.lost_key).clone()

@@ -69,7 +69,7 @@ impl Client {
     ) -> Result<Acquired, Error> {
         let limit = clamped(request.wait_ms);
         if limit.is_zero() {
-            return Acquired::read(self.exchange(Call::renewal(PATH, request).key(key)).await?);
+            return Acquired::read(self.exchange(Call::idempotent_post(PATH, request).key(key)).await?);
         }
 
         let wait = Wait::new(self, limit);
@@ -117,7 +117,7 @@ impl Wait<'_> {
     ) -> Result<Acquired, Error> {
         let mut request = request.clone();
         request.wait_ms = Some(millis(limit));
-        let blocking = Call::renewal(PATH, &request).key(key.clone());
+        let blocking = Call::idempotent_post(PATH, &request).key(key.clone());
         let reply = self.submit(blocking.clone().respond_async().prefer(BATCH_POLL)).await?;
         if reply.response.status != QUEUED {
             return Acquired::read(reply);
@@ -152,7 +152,7 @@ impl Wait<'_> {
         // during the wait.
         let mut renewal = RenewLease::new(None);
         renewal.grant = request.grant;
-        let call = Call::renewal(format!("{PATH}/{lease}/renew"), &renewal);
+        let call = Call::idempotent_post(format!("{PATH}/{lease}/renew"), &renewal);
         match retry_rate_limited(self.client.deadline, || self.client.exchange(call.clone())).await {
             Ok(renewal) => Acquired::renewed(renewal, queued, started),
             Err(error) if is_transient(&error) => Err(in_doubt(Some(key), &error)),

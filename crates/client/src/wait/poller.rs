@@ -1,10 +1,9 @@
 //! Batched polls, which keep the waiters of one credential in the queue.
 //!
-//! A new waiter is polled at once. A poll is not aborted to add one, because a closed connection marks all its waiters
+//! A new waiter is polled at once. A poll is not aborted to add one, because a closed connection reports all its waiters
 //! as away. Instead, all polls time out together, and their waiters are then regrouped into full chunks. A grant ends
 //! only the poll of its own chunk, so the cost of a handoff does not grow with the queue.
 use crate::{
-    attempts::Step,
     backoff::jittered,
     call::Call,
     client::{
@@ -14,6 +13,7 @@ use crate::{
     clock::millis,
     error::{Error, is_transient},
     response::decode,
+    sends::Step,
 };
 use ringfence_protocol::{
     LeaseId,
@@ -212,9 +212,8 @@ async fn send_poll(
     wait: Duration,
 ) -> Result<Option<Vec<PolledLease>>, Error> {
     let body = PollLeases::new(leases.iter().copied().collect(), millis(wait));
-    let mut attempts =
-        client.attempts(Call::read_only_post(PATH, &body).prefer(EARLY_GRANT).waiting(wait))?;
-    match attempts.step(Instant::now() + wait + RESPONSE_TIMEOUT).await {
+    let mut sends = client.sends(Call::read_only_post(PATH, &body).prefer(EARLY_GRANT).waiting(wait))?;
+    match sends.step(Instant::now() + wait + RESPONSE_TIMEOUT).await {
         Step::Trouble => Ok(None),
         Step::Done(reply) => Ok(Some(decode::<PolledLeases>(reply?.response)?.body.results)),
     }

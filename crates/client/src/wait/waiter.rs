@@ -95,9 +95,9 @@ impl<'a> Wait<'a> {
     /// Sends a request for the write set, which replaces the waiter of any earlier one.
     pub(super) async fn submit(&self, call: Call) -> Result<Reply, Error> {
         self.waiter.send_replace(None);
-        let mut attempts = self.client.attempts(call)?;
-        attempts.limit_attempt_timeout(SUBMIT_TIMEOUT);
-        attempts.outcome(self.until + self.client.deadline).await
+        let mut sends = self.client.sends(call)?;
+        sends.limit_send_timeout(SUBMIT_TIMEOUT);
+        sends.outcome(self.until + self.client.deadline).await
     }
 
     /// Waits until a queued request is granted.

@@ -38,7 +38,7 @@ async fn retried_release_does_not_affect_the_next_holder() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_create_call_uses_one_unique_key_for_all_attempts() {
+async fn each_create_call_uses_one_unique_key_for_all_sends() {
     let world = world();
     world.cluster.script(|_| match rand::random_range(0..4) {
         0 => Act::DoThenHang,
@@ -120,7 +120,7 @@ async fn unsent_request_is_unreachable_and_missing_response_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attempt_takes_at_most_a_quarter_of_the_remaining_time() {
+async fn send_takes_at_most_a_quarter_of_the_remaining_time() {
     let world = world();
     world.cluster.script(|_| Act::Hang);
     let (started, deadline) = (Instant::now(), ms(10_000));

@@ -5,7 +5,7 @@ use http::Request;
 use ringfence_client::{Client, Exchange, Transport, job::JobState};
 use ringfence_protocol::{
     Reason, RunId, Timestamp,
-    api::{AssignedJob, Page, Run},
+    api::{JobDetails, Page, Run},
 };
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use std::sync::Arc;
 #[derive(Debug)]
 struct Pages;
 
-fn paused_job(number: u128) -> AssignedJob {
+fn paused_job(number: u128) -> JobDetails {
     let (tenant, creator) = ("acme".parse().unwrap(), "orchestrator:ci".parse().unwrap());
     let run =
         Run::new(RunId::from_bits(number), tenant, Reason::shortened("job"), creator, Timestamp::default());
-    let mut job = AssignedJob::new(run, JobState::Expired);
+    let mut job = JobDetails::new(run, JobState::Expired);
     job.is_paused = true;
     job
 }

@@ -46,7 +46,7 @@ async fn leases_survive_ten_minutes_of_black_hole_and_hung_renewals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewal_attempt_waits_at_most_a_quarter_of_the_ttl() {
+async fn renewal_send_waits_at_most_a_quarter_of_the_ttl() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 12_000)).await.unwrap();
     world.cluster.script(|_| Act::Hang);
@@ -60,9 +60,9 @@ async fn renewal_attempt_waits_at_most_a_quarter_of_the_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn response_after_the_attempt_timeout_is_still_accepted() {
+async fn response_after_the_send_timeout_is_still_accepted() {
     let world = world();
-    // Every node takes 40% of the TTL to respond, which exceeds the per-attempt timeout.
+    // Every node takes 40% of the TTL to respond, which exceeds the per-send timeout.
     let lease = world.client.hold(hold("svc/orders", 5000)).await.unwrap();
     world.cluster.script(|_| Act::Slow { there: ms(1000), back: ms(1000) });
     sleep(ms(60_000)).await;

@@ -101,7 +101,7 @@ async fn acquire_with_unknown_outcome_is_cancelled_in_the_background() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn delayed_attempt_of_a_rejected_acquire_is_not_granted() {
+async fn delayed_send_of_a_rejected_acquire_is_not_granted() {
     let world = world();
     let holder = world.client.hold(hold("svc/orders", 20_000)).await.unwrap();
     world.cluster.script(|seen| match seen.nth {

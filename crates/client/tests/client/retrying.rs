@@ -53,7 +53,7 @@ async fn each_invocation_is_a_new_writer_with_its_own_first_read() {
     assert_eq!(sent[3], format!("{},writer={}", position(2), calls[2]));
     assert_eq!(sent[5], format!("{0},doc/1={0},reads=checked,writer={1}", position(3), calls[4]));
     assert!(calls[0] != calls[2] && keys[1] != keys[3]);
-    assert_eq!(keys[3], keys[5], "a proxy's copy of the write can have caused `busy`");
+    assert_eq!(keys[3], keys[5], "a proxy's send of the write can have caused `busy`");
 }
 
 #[tokio::test]
@@ -115,8 +115,8 @@ async fn a_lost_write_is_resent_until_a_response_shows_its_outcome() {
 }
 
 #[tokio::test]
-async fn later_invocations_keep_the_key_of_a_copy_that_can_still_arrive() {
-    let mut used = Problem::new(ErrorCode::FingerprintConflict, "the late copy has won");
+async fn later_invocations_keep_the_key_of_a_send_that_can_still_arrive() {
+    let mut used = Problem::new(ErrorCode::FingerprintConflict, "the late send has won");
     used.state = Some(OperationState::Succeeded);
     let mut used = problem(&used);
     used.headers_mut().insert("ringfence-created", r#"["doc/7","*"]"#.parse().unwrap());

@@ -2,12 +2,12 @@
 use crate::support::polled::{PolledCluster, RUN, WORKER_RUN};
 use ringfence_client::{
     Client, SendError,
-    job::{JobError, StrictJob},
+    job::{HeldJob, JobError},
 };
 use ringfence_protocol::{ErrorCode, api::TakeAssignment};
 use std::time::Duration;
 
-async fn take(client: &Client) -> Result<StrictJob, JobError> {
+async fn take(client: &Client) -> Result<HeldJob, JobError> {
     let http = |_| async { Err(SendError::NotSent("the test has no service".to_owned())) };
     client.take_job(RUN, &TakeAssignment::default(), Duration::ZERO, http).await
 }

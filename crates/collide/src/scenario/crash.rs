@@ -48,8 +48,8 @@ async fn wait_until_started(context: &mut ScenarioContext<'_>, draft: &Draft) ->
     let in_progress = async {
         loop {
             sleep(POLL).await;
-            if let Ok(copy) = target.exchange(request.clone()).await
-                && has_code(&copy, ErrorCode::OperationInProgress)
+            if let Ok(send) = target.exchange(request.clone()).await
+                && has_code(&send, ErrorCode::OperationInProgress)
             {
                 return;
             }
@@ -61,7 +61,7 @@ async fn wait_until_started(context: &mut ScenarioContext<'_>, draft: &Draft) ->
         Either::Left((response, _)) => {
             let response = response.map_err(|error| Abort::Unclear(error.to_string()))?;
             shown.answer = RecordedResponse::of(&response, true);
-            // A copy can overtake the first request.
+            // A send can overtake the first request.
             let is_overtaken = has_code(&response, ErrorCode::OperationInProgress);
             context.require(
                 response.status < 300 || is_overtaken,

@@ -36,7 +36,7 @@ async fn check_fault(context: &mut ScenarioContext<'_>, fault: &Variation) -> Re
     } else if let Some(status) = fault.status {
         context.expect(false, format!("{returned}; expected {status}"));
     } else {
-        let is_stored = after != before && (!draft.has_marker() || draft.mark.is_in(&after.body));
+        let is_stored = after != before && (!draft.has_marker() || draft.marker.is_in(&after.body));
         context
             .expect(is_stored, format!("{returned} and was {}stored", if is_stored { "" } else { "not " }));
         context.expect_same_response(&format!("the retry of {what}"), &first, &retry);

@@ -66,7 +66,7 @@ pub(super) async fn restart(context: &mut ScenarioContext<'_>) -> Result<(), Abo
     let second = context.kit.new_run("A again").await?;
     let grant = context.grant(second, Mode::Optimistic).await?;
     let draft = draft.with_grant(&grant);
-    // Only the service knows whether the first attempt took effect.
+    // Only the service knows whether the first request took effect.
     let again = context.send_until_settled(second.name, &draft).await?;
     context.expect_accepted("the retry by a new run", &again);
     expect_idempotent_retry(context, second.name, &draft).await?;

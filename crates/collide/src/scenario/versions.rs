@@ -26,8 +26,8 @@ pub(super) async fn proper(context: &mut ScenarioContext<'_>) -> Result<(), Abor
     }
     context.expect(true, format!("the write was accepted: {}", format_status(&response)));
     let after = context.read("A").await?;
-    if context.write.varies() && !draft.mark.is_in(&after.body) {
-        context.unclear(format!("the written value ({}) is missing from the read response", draft.mark));
+    if context.write.varies() && !draft.marker.is_in(&after.body) {
+        context.unclear(format!("the written value ({}) is missing from the read response", draft.marker));
     }
     if after == before {
         context.unclear("the write did not change the resource");
@@ -49,7 +49,7 @@ async fn check_torn_reads(context: &mut ScenarioContext<'_>, grant: &Grant) -> R
             let draft = context.draft(grant, &before);
             let reads = context.read_during_write(&draft, READERS).await?;
             let torn =
-                reads.iter().find(|seen| seen.version != before.version && !draft.mark.is_in(&seen.body));
+                reads.iter().find(|seen| seen.version != before.version && !draft.marker.is_in(&seen.body));
             let what = torn.map_or_else(
                 || "every concurrent read returned content matching its version".to_owned(),
                 |seen| format!("the old content was read with the new {}", format_version(seen)),
@@ -126,9 +126,9 @@ async fn one_wins(context: &mut ScenarioContext<'_>, drafts: &[(&'static str, Dr
         }
     }
     let after = context.read("anybody").await?;
-    let there = drafts.iter().filter(|(_, draft)| draft.mark.is_in(&after.body)).count();
+    let there = drafts.iter().filter(|(_, draft)| draft.marker.is_in(&after.body)).count();
     if let [winner] = taken[..] {
-        let permission = there == 1 && winner.mark.is_in(&after.body);
+        let permission = there == 1 && winner.marker.is_in(&after.body);
         context.expect(
             permission,
             if permission {
@@ -159,13 +159,13 @@ pub(super) async fn outside_edit(context: &mut ScenarioContext<'_>) -> Result<()
     context.prepare(&a).await?;
     let read_by_a = context.read("A").await?;
 
-    let (mark, words) = (context.kit.mark(), context.kit.routes.outside_edit.iter().flatten());
-    let command: Vec<_> = words.map(|word| render_text(word, &context.id, mark)).collect();
+    let (marker, words) = (context.kit.marker(), context.kit.routes.outside_edit.iter().flatten());
+    let command: Vec<_> = words.map(|word| render_text(word, &context.id, marker)).collect();
     super::crash::run(&command).await?;
     let theirs = context.read("person").await?;
     context.require(
-        mark.is_in(&theirs.body),
-        &format!("the value that `outside_edit` wrote ({mark}) is missing from the read response"),
+        marker.is_in(&theirs.body),
+        &format!("the value that `outside_edit` wrote ({marker}) is missing from the read response"),
     )?;
     check_late_write(context, &a, (&read_by_a, &theirs), "the outside edit").await
 }

@@ -1,6 +1,6 @@
 //! Sign-in with OpenID Connect: the authorization code flow with PKCE.
 //!
-//! The state of an attempt is kept in a cookie, so any node can serve the callback.
+//! The state of a sign-in is kept in a cookie, so any node can serve the callback.
 mod claims;
 mod provider;
 mod token;
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::{error::Error, fmt::Display};
 
 /// Time that a person has to sign in at the provider.
-const ATTEMPT_TTL_MS: u64 = 600_000;
+const SIGN_IN_TTL_MS: u64 = 600_000;
 const MAX_NEXT_BYTES: usize = 1024;
 
 /// The configuration of single sign-on.
@@ -90,7 +90,7 @@ struct Secrets {
 
 /// A sign-in in progress.
 #[derive(Serialize, Deserialize)]
-struct Attempt {
+struct SignInState {
     secrets: Secrets,
     next: String,
     tenant: Option<String>,
@@ -140,28 +140,29 @@ impl Console {
             Err(error) => return error.redirect(&self.prefix, &next),
         };
         let tenant = parameter(request, "tenant").map(|tenant| tenant.trim().chars().take(100).collect());
-        let attempt = Attempt { secrets, next, tenant: tenant.filter(|tenant: &String| !tenant.is_empty()) };
+        let sign_in =
+            SignInState { secrets, next, tenant: tenant.filter(|tenant: &String| !tenant.is_empty()) };
         let mut response = Redirect::to(&url).into_response();
-        let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&attempt).unwrap_or_default());
-        self.cookies.oidc_attempt.set(&mut response, &value, ATTEMPT_TTL_MS);
+        let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&sign_in).unwrap_or_default());
+        self.cookies.oidc_sign_in.set(&mut response, &value, SIGN_IN_TTL_MS);
         response
     }
 
     pub(crate) async fn finish_oidc(&self, oidc: &Oidc, request: &Parts, api: &Api) -> Response {
         let cookie = self
             .cookies
-            .oidc_attempt
+            .oidc_sign_in
             .get(&request.headers)
             .and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
-        let attempt = cookie.and_then(|bytes| serde_json::from_slice::<Attempt>(&bytes).ok());
+        let sign_in = cookie.and_then(|bytes| serde_json::from_slice::<SignInState>(&bytes).ok());
         let state = parameter(request, "state");
-        let Some(attempt) = attempt.filter(|attempt| Some(attempt.secrets.state.secret()) == state.as_ref())
+        let Some(sign_in) = sign_in.filter(|sign_in| Some(sign_in.secrets.state.secret()) == state.as_ref())
         else {
             return SignInError::new("invalid_response", "the state matches no sign-in of this browser")
                 .redirect(&self.prefix, "/ui");
         };
-        let next = console_path(Some(&attempt.next)).to_owned();
-        let mut response = match self.create_oidc_session(oidc, attempt, request, api).await {
+        let next = console_path(Some(&sign_in.next)).to_owned();
+        let mut response = match self.create_oidc_session(oidc, sign_in, request, api).await {
             Ok(secret) => {
                 let mut response = Redirect::to(&format!("{}{next}", self.prefix)).into_response();
                 self.cookies.session.set(&mut response, &secret, self.session_ttl_ms);
@@ -169,14 +170,14 @@ impl Console {
             }
             Err(error) => error.redirect(&self.prefix, &next),
         };
-        self.cookies.oidc_attempt.clear(&mut response);
+        self.cookies.oidc_sign_in.clear(&mut response);
         response
     }
 
     async fn create_oidc_session(
         &self,
         oidc: &Oidc,
-        attempt: Attempt,
+        sign_in: SignInState,
         request: &Parts,
         api: &Api,
     ) -> Result<String, SignInError> {
@@ -187,9 +188,9 @@ impl Console {
         }
         let missing = || SignInError::new("invalid_response", "the callback has no code");
         let code = parameter(request, "code").ok_or_else(missing)?;
-        let claims = oidc.provider.claims(&oidc.settings, self.redirect_uri(), code, attempt.secrets).await?;
+        let claims = oidc.provider.claims(&oidc.settings, self.redirect_uri(), code, sign_in.secrets).await?;
         let mut session = self.session_request();
-        session.person = Some(claims::person(&oidc.settings, &claims, attempt.tenant.as_deref())?);
+        session.person = Some(claims::person(&oidc.settings, &claims, sign_in.tenant.as_deref())?);
         match api::create_session(api, &oidc.settings.operator_token, &session).await {
             Ok((_, secret)) => Ok(secret),
             Err(response) => {

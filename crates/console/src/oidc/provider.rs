@@ -124,7 +124,7 @@ impl Provider {
         Ok((application, metadata))
     }
 
-    /// Returns the URL at which the person signs in, and the secrets of this attempt.
+    /// Returns the URL at which the person signs in, and the secrets of this sign-in.
     pub(super) async fn authorize(
         &self,
         settings: &OidcSettings,

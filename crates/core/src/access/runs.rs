@@ -124,7 +124,7 @@ impl State {
         }
 
         // A retry succeeds without its key, which would otherwise take memory for a day after every attempt.
-        if !self.is_strict_job_run(run) {
+        if !self.is_run_with_history(run) {
             self.record_key(context, &Owner::Run(run), RecordedResult::Run(run));
         }
         Ok(self.run_reply(run).map(done).expect("the run was just looked up"))
@@ -182,7 +182,7 @@ impl State {
 
     pub(crate) fn schedule_run_eviction(&mut self, run: RunId) {
         let at_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
-        if self.is_strict_job_run(run) {
+        if self.is_run_with_history(run) {
             self.jobs.schedule_run_eviction(run, at_ms);
         } else {
             self.lessor.schedule_run_eviction(run, at_ms);

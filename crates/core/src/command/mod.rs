@@ -74,7 +74,7 @@ pub enum Request {
     /// Single renewals that reached one node at the same time. Each is evaluated as if it had its own entry.
     Renewals(Vec<Renewal>),
     /// Moves a paused or stuck job to the end of the archive, so that the records around it can expire.
-    RenewArchivedJob(Box<crate::stored::archive_entry::JobRenewal>),
+    RefreshArchivedJob(Box<crate::stored::archive_entry::JobRefresh>),
     /// Reports that a node still serves its waiters, and which of them have come or gone.
     Presence(PresenceReport),
     /// Reports the leader's search for deadlocks among all waiters.

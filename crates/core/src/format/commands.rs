@@ -25,7 +25,7 @@ variant_layout! {
         15 => ExpireArchived(entries),
         16 => AdvanceWebhook(webhook, seq),
         17 => Renewals(renewals),
-        18 => RenewArchivedJob(renewal),
+        18 => RefreshArchivedJob(refresh),
         19 => Presence(report),
         20 => Deadlocks(report),
         22 => AdvanceFences,

@@ -71,7 +71,7 @@ record_layout!(binary Basis {
         version, [read_version], state, state_version, serial, tool, is_informed, is_written, is_guess, is_rejected,
         follows_conflict, covers_parts
     }
-    tagged { 1 => copies since 17, 2 => tool_calls since 18 }
+    tagged { 1 => held_reads since 17, 2 => tool_calls since 18 }
 });
 
 record_layout!(binary ChangeRecord {
@@ -92,7 +92,7 @@ record_layout!(binary ArchiveEntry {
 });
 
 record_layout!(binary Entry {
-    released { view, [arguments], result, has_earlier_copy, is_spent, may_redo, report_by_ms }
+    released { view, [arguments], result, has_earlier_send, is_spent, may_redo, report_by_ms }
     tagged {
         1 => is_rerunnable since 12,
         2 => pin since 12,

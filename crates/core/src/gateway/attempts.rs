@@ -43,7 +43,7 @@ impl State {
             status.operation.as_ref().and_then(|operation| operation.executor).filter(|_| may_send);
         let lease = executor.and_then(|executor| self.lessor.lease(executor.lease));
         let read_positions = lease.and_then(|_| self.gateway.captured_positions(id));
-        let guard = lease.and_then(|_| self.terms_of_copy(id));
+        let guard = lease.and_then(|_| self.terms_of_send(id));
         let drafted_resources = lease.and_then(|_| self.drafted_resources(id)).unwrap_or_default();
         let invocation = lease.and_then(|_| self.gateway.call(id)?.invocation);
         let is_conflict_final = invocation.is_some_and(|it| it.is_conflict_final);
@@ -55,7 +55,7 @@ impl State {
         self.operations.get(id).map(|operation| self.call_status(operation, wall)).unwrap_or_default()
     }
 
-    /// The first copy may never have arrived, so a resend must satisfy the current policy.
+    /// The first send may never have arrived, so a resend must satisfy the current policy.
     pub(super) fn may_resend(&self, operation: &Operation, wall: Timestamp) -> bool {
         let Some(call) = self.gateway.call(operation.id) else { return false };
         let approval = operation.approval.and_then(|id| self.operations.approval(id));
@@ -92,7 +92,7 @@ impl State {
         Ok(Success { replayed, ..reply(self.attempt_status(start.operation, true, apply.wall)) })
     }
 
-    /// Only the entry that creates the operation can start it, so a delayed copy of the request starts nothing.
+    /// Only the entry that creates the operation can start it, so a delayed send of the request starts nothing.
     ///
     /// If the start is rejected, the claim still stands, and the gateway learns the reason from a start of its own.
     pub(super) fn claim_and_start(
@@ -135,7 +135,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let (id, is_resend) = (operation.id, operation.state == Unknown);
         let is_same_version = operation.expected_version == start.expected_version;
-        // The upstream would take a copy with another key for another write.
+        // The upstream would take a send with another key for another write.
         let keeps_key = operation.upstream_key.is_none() || operation.upstream_key == start.upstream_key;
         if is_resend
             && !(is_same_version
@@ -226,7 +226,7 @@ impl State {
         if !report.attempt.map_or(is_proof, |attempt| call.attempts.contains(&attempt)) {
             return Err(Refusal::InvalidTransition(format!("{id} was not started by this attempt").into()));
         }
-        // With several copies sent, only a success proves anything: another copy may still land.
+        // After several sends, only a success proves anything: another send may still land.
         let (is_only, is_latest) =
             (call.attempts.len() == 1, call.attempts.last() == report.attempt.as_ref());
         if let Some(header) = &report.read_positions {
@@ -319,7 +319,7 @@ impl State {
                 self.archive_settled(id, apply);
             } else {
                 self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
-                self.mark_canceled(operation, CancelReason::NotResent, None, apply);
+                self.set_canceled(operation, CancelReason::NotResent, None, apply);
             }
         }
     }

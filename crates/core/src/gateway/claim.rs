@@ -176,7 +176,7 @@ impl State {
             && !(is_active && (is_identical || (first.approval.is_some() && !is_revised)))
         {
             self.operations.supersede_approval_of(&first, None, apply, self.features(), self.log_ms);
-            self.mark_canceled(first.as_ref().clone(), CancelReason::Replaced, None, apply);
+            self.set_canceled(first.as_ref().clone(), CancelReason::Replaced, None, apply);
         }
         Ok(())
     }

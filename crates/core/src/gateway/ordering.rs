@@ -262,7 +262,7 @@ impl Gateway {
     }
 
     /// Whether a repeatable write of unknown outcome is the same request of the same run as a new one, as when a client
-    /// retries under a new key. A late copy then changes nothing.
+    /// retries under a new key. A late send then changes nothing.
     pub(super) fn is_unknown_twin(&self, earlier: &Operation, new: &Operation, features: Features) -> bool {
         let Some((first, second)) = self.write_record(earlier.id).zip(self.write_record(new.id)) else {
             return false;
@@ -289,7 +289,7 @@ impl Gateway {
     fn hold_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
         let record = self.write_record(operation.id);
         operation.ordered_resources().find_map(|resource| {
-            // A late copy of an identical write changes nothing.
+            // A late send of an identical write changes nothing.
             let (id, hold) = self.overlapping_holds(&operation.tenant, resource).find(|(_, hold)| {
                 record.is_none_or(|record| {
                     record.identity != hold.identity

@@ -1,4 +1,4 @@
-//! Strict jobs in the archive.
+//! Jobs in the archive.
 //!
 //! A job that has ended leaves memory as consecutive records, of which the last is found by the job's name and by its
 //! job's ID. That record's entry decides most requests. One that needs the history is rejected with the job's
@@ -157,7 +157,7 @@ impl State {
                 bytes: bytes.to_vec(),
             })));
         }
-        self.jobs.mark_archive_used();
+        self.jobs.note_archive_used();
         Some(())
     }
 

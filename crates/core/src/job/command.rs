@@ -28,7 +28,7 @@ pub enum JobRequest {
     Take(Takeover),
     /// Releases the write set for good.
     Finish(RunId),
-    /// Like `Create`, for a strict job.
+    /// Like `Create`, for a job.
     CreateStrict {
         /// The job's ID.
         new: NewJob,
@@ -37,7 +37,7 @@ pub enum JobRequest {
     },
     /// Like `Take`, by a worker that can record its writes. The number is the queue's count of attempts.
     TakeStrict(Takeover, Option<u64>),
-    /// Records an event of a strict job's worker.
+    /// Records an event of a job's worker.
     Update(RunId, UpdateHistory),
     /// Releases the write set until the job is assigned again.
     Pause(RunId),

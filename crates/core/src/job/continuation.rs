@@ -16,7 +16,7 @@ use crate::{
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, Role, RunId, Tenant,
-    api::{ApprovalState, AssignedJob, RunState},
+    api::{ApprovalState, JobDetails, RunState},
     refusal::JobRefusal,
 };
 
@@ -55,7 +55,7 @@ impl State {
 
     /// Adds what a job waits for to its view. The archive does not store that, because it changes meanwhile.
     #[must_use]
-    pub fn with_readiness(&self, tenant: &Tenant, mut job: AssignedJob) -> AssignedJob {
+    pub fn with_readiness(&self, tenant: &Tenant, mut job: JobDetails) -> JobDetails {
         job.waits_for =
             self.jobs.waits().get(&job.id).map(|wait| wait.approvals.to_vec()).unwrap_or_default();
         job.is_ready = self.is_ready(tenant, job.id);

@@ -2,14 +2,14 @@
 //!
 //! The archive expires from its start, and never past such a job. Once the job is all that keeps older records, the
 //! leader loads it and it is archived again. A leader that is late therefore costs disk space, but never a job.
-use super::state::{Jobs, index::RENEW_NOW};
+use super::state::{Jobs, index::REFRESH_NOW};
 use crate::{
     capacity::SharedCapacity,
     limits,
     outcome::{Refusal, Success},
     state::{State, empty_reply},
     stored::{
-        archive_entry::{ArchiveEntry, JobRenewal},
+        archive_entry::{ArchiveEntry, JobRefresh},
         lookup_key::LookupKey,
     },
     upgrade::features::Features,
@@ -27,14 +27,14 @@ impl State {
 
     /// Returns a job that the leader should move to the end of the archive.
     #[must_use]
-    pub fn job_to_renew(&self) -> Option<RunId> {
+    pub fn job_to_refresh(&self) -> Option<RunId> {
         let (archived_ms, id) = self.jobs.oldest_kept(self.features())?;
-        (archived_ms == RENEW_NOW || archived_ms < self.operations.retention_cutoff_ms(self.log_ms))
+        (archived_ms == REFRESH_NOW || archived_ms < self.operations.retention_cutoff_ms(self.log_ms))
             .then_some(id)
     }
 
-    pub(crate) fn renew_archived_job(&mut self, renewal: JobRenewal) -> Result<Success, Refusal> {
-        let JobRenewal { id, lookup, part } = renewal;
+    pub(crate) fn refresh_archived_job(&mut self, refresh: JobRefresh) -> Result<Success, Refusal> {
+        let JobRefresh { id, lookup, part } = refresh;
         let Some(tenant) = self.jobs.index().tenant_of_kept(id).cloned() else { return Ok(empty_reply()) };
         let key = LookupKey::from(id);
         let needed = Vec::from_iter(self.needs_lookup(key).then_some(key));

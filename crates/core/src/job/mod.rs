@@ -247,7 +247,7 @@ impl State {
         let mut run = self.lessor.run_view(id, self.log_ms).expect("an open job has a run");
         if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = phase {
             self.keep_waiter_alive(lease, self.log_ms);
-            self.lessor.mark_reconnected(lease, &mut apply.rechecks);
+            self.lessor.note_reconnected(lease, &mut apply.rechecks);
             if let Some(reply) = self.lessor.waiting_reply(lease, apply.wall, self.log_ms) {
                 return Ok(Success { reply, replayed });
             }
@@ -424,7 +424,7 @@ impl State {
             self.end_if_active(id, state, reason, apply);
         }
 
-        // The first copy of a repeated request can be from before the level rose.
+        // The first send of a repeated request can be from before the level rose.
         if matches!(release, Release::Finish { .. }) && self.features().ends_run_at_finish() {
             self.end_if_active(worker, RunState::Ended, text::WORKER_FINISHED, apply);
         }

@@ -13,7 +13,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
     Principal, RunId, Tenant,
-    api::{AssignedJob, HistoryEntry, HistoryOutcome, JobFilter, JobState, RunState},
+    api::{HistoryEntry, HistoryOutcome, JobDetails, JobFilter, JobState, RunState},
     refusal::{JobRefusal, ObjectKind},
 };
 
@@ -116,7 +116,7 @@ impl State {
     ///
     /// # Errors
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
-    pub fn read_job(&self, subject: &Subject, id: RunId) -> Result<AssignedJob, Refusal> {
+    pub fn read_job(&self, subject: &Subject, id: RunId) -> Result<JobDetails, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
         // Each of a job's IDs shows its present state.
         let (requested, id) = (id, self.jobs.latest_id(tenant, id));
@@ -169,7 +169,7 @@ impl State {
         after: Option<RunId>,
         limit: usize,
         now: Now,
-    ) -> Result<Vec<AssignedJob>, Refusal> {
+    ) -> Result<Vec<JobDetails>, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
         let records = self.jobs.id_records();
         let ids: Box<dyn Iterator<Item = RunId>> = if query.newest_first {
@@ -215,9 +215,9 @@ impl State {
         })
     }
 
-    pub(crate) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
+    pub(crate) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<JobDetails> {
         let state = self.job_state(tenant, id)?;
-        let mut job = AssignedJob::new(self.lessor.run_view(id, self.log_ms)?, state);
+        let mut job = JobDetails::new(self.lessor.run_view(id, self.log_ms)?, state);
         job.continued_by = self.jobs.job_id_of(id).filter(|latest| *latest != id);
         job.is_paused = self.is_paused(id);
         job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());

@@ -53,8 +53,8 @@ impl State {
         }
     }
 
-    /// Whether a run was created for a strict job, even one that is archived.
-    pub(crate) fn is_strict_job_run(&self, run: RunId) -> bool {
+    /// Whether a run was created for a job, even one that is archived.
+    pub(crate) fn is_run_with_history(&self, run: RunId) -> bool {
         if !self.features().attributes_runs_to_jobs() || self.jobs.job_of_run(run).is_none() {
             return false;
         }
@@ -120,11 +120,11 @@ impl State {
         if let Some(bases) = bases.filter(|bases| bases.last_serial() > 0) {
             self.gateway.bases_mut().insert_run(&tenant, run, bases);
         }
-        self.jobs.mark_wait_taken(id);
+        self.jobs.note_wait_taken(id);
         self.emit_job_change(id, JobChange::Attempted, apply);
     }
 
-    /// Keeps what the next attempt needs of a run, if that holds a strict job.
+    /// Keeps what the next attempt needs of a run, if that holds a job.
     pub(crate) fn end_attempt(&mut self, run: RunId, apply: &mut ApplyContext) {
         let Some((worker, _)) = self.job_of(run) else { return };
         let (id, attempt) = (worker.job_id, worker.attempt);
@@ -180,7 +180,7 @@ impl State {
 
         // An archived job is canceled when it is loaded.
         if self.features().keeps_paused_jobs() {
-            self.jobs.renew_kept();
+            self.jobs.refresh_kept();
         }
     }
 

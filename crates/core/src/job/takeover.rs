@@ -52,7 +52,7 @@ impl State {
         if own.created_by != *worker && self.assigned_run(&context.subject, id).is_none() {
             return Err(reject(JobRefusal::NotWorker(worker.clone())));
         }
-        // A delayed copy of this request must not fence out a later worker.
+        // A delayed send of this request must not fence out a later worker.
         if let Some(done) = self.replay(context, &owner)? {
             return Ok(done);
         }

@@ -51,7 +51,7 @@ impl State {
         // A retry gets the lease of the first request, which would otherwise block it.
         if let Some(done) = self.replay(context, &Owner::Run(run))? {
             if let Reply::Waiting(waiting) = &done.reply {
-                self.lessor.mark_reconnected(waiting.lease.id, &mut apply.rechecks);
+                self.lessor.note_reconnected(waiting.lease.id, &mut apply.rechecks);
             }
             return Ok(done);
         }

@@ -49,6 +49,6 @@ impl State {
         }
 
         apply.interrupted.extend(self.jobs.job_id_of(ended.run));
-        self.mark_unknown_under(lease, reason, apply)
+        self.set_unknown_under(lease, reason, apply)
     }
 }

@@ -31,9 +31,9 @@ impl State {
         self.lessor.keep_reporter_alive(id, until_ms, &mut self.deadlines);
     }
 
-    pub(crate) fn mark_disconnected(&mut self, leases: &[LeaseId]) {
+    pub(crate) fn note_disconnected(&mut self, leases: &[LeaseId]) {
         for lease in leases {
-            self.lessor.mark_disconnected(*lease);
+            self.lessor.note_disconnected(*lease);
             self.shorten_ticket(*lease);
         }
     }

@@ -326,7 +326,7 @@ impl State {
             return Err(invalid_transition(&operation));
         }
         self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
-        self.mark_canceled(operation, why, None, apply);
+        self.set_canceled(operation, why, None, apply);
         Ok(id)
     }
 
@@ -353,7 +353,7 @@ impl State {
     }
 
     /// Cancels an operation that has not started.
-    pub(crate) fn mark_canceled(
+    pub(crate) fn set_canceled(
         &mut self,
         mut operation: Operation,
         why: CancelReason,
@@ -367,7 +367,7 @@ impl State {
         self.store_operation(operation, apply);
     }
 
-    pub(crate) fn mark_unknown(
+    pub(crate) fn set_unknown(
         &mut self,
         context: &RequestContext,
         id: OperationId,
@@ -389,9 +389,9 @@ impl State {
         Ok(id)
     }
 
-    /// Marks the running operations of an ended lease as `unknown`, because a write may still be in flight.
+    /// Records the running operations of an ended lease as `unknown`, because a write may still be in flight.
     /// Returns whether the lease has any unknown operations.
-    pub(crate) fn mark_unknown_under(
+    pub(crate) fn set_unknown_under(
         &mut self,
         lease: LeaseId,
         why: EndReason,

@@ -99,7 +99,7 @@ impl State {
             self.record_key(context, &owner, RecordedResult::Operation(operation));
             return Ok(Success { reply, replayed: true });
         }
-        // Every transition emits an event, so no event means a replay. Marking an operation unknown again can
+        // Every transition emits an event, so no event means a replay. Recording an operation unknown again can
         // still add details, and resuming it changes only the executor.
         let events_before = apply.events.len();
         let may_add = matches!(request, OperationRequest::Doubt { .. } | OperationRequest::Recover { .. });
@@ -124,7 +124,7 @@ impl State {
                 apply,
             )?),
             OperationRequest::Doubt { operation, doubt } => {
-                RecordedResult::Operation(self.mark_unknown(context, operation, doubt, apply)?)
+                RecordedResult::Operation(self.set_unknown(context, operation, doubt, apply)?)
             }
             OperationRequest::Resolve { operation, resolution } => {
                 RecordedResult::Operation(self.resolve_operation(context, operation, *resolution, apply)?)

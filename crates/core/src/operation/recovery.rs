@@ -24,7 +24,7 @@ impl State {
         recovery: Recovery,
         apply: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
-        // Without a key, a delayed copy of a requeue would apply to a later attempt under the same lease.
+        // Without a key, a delayed send of a requeue would apply to a later attempt under the same lease.
         context.key.as_ref().ok_or(OperationRefusal::KeyMissing)?;
         match recovery {
             Recovery::Requeue => self.requeue_operation(context, id, lease, apply)?,
@@ -160,7 +160,7 @@ impl State {
             return reject("the lease is not exclusive; acquire an exclusive lease on its resources");
         }
         self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
-        self.mark_canceled(operation, CancelReason::Preempted, Some(&text::preemption_note(lease)), apply);
+        self.set_canceled(operation, CancelReason::Preempted, Some(&text::preemption_note(lease)), apply);
         Ok(())
     }
 }

@@ -40,7 +40,7 @@ impl State {
         self.operations.check_capacity(&operation, self.features())?;
 
         self.operations.rebind_key(key_id, id);
-        self.mark_canceled(operation, CancelReason::ApprovalExpired, None, apply);
+        self.set_canceled(operation, CancelReason::ApprovalExpired, None, apply);
         Ok(())
     }
 }

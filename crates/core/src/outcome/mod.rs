@@ -9,7 +9,7 @@ use ringfence_protocol::{
     Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
     Tenant,
     api::{
-        ApprovalState, AssignedJob, Authority, Cancellation, JobAttention, JobState, Lease, Operation, Run,
+        ApprovalState, Authority, Cancellation, JobAttention, JobDetails, JobState, Lease, Operation, Run,
         RunState, Token, WriteSetEntry,
     },
     problem::EndReason,
@@ -40,13 +40,13 @@ pub enum ArchiveRecord {
     PermanentKey(Arc<crate::PermanentKey>),
 }
 
-/// One of the consecutive records of a strict job that has ended.
+/// One of the consecutive records of a job that has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedJob {
     /// Its entry.
     pub entry: Arc<crate::ArchiveEntry>,
     /// In the last record, the job as a list shows it.
-    pub view: Option<AssignedJob>,
+    pub view: Option<JobDetails>,
     /// The next bytes of the encoded job.
     pub bytes: Vec<u8>,
 }

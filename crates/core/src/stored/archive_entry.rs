@@ -96,7 +96,7 @@ pub struct ArchiveLookup {
 
 /// One step of moving a paused or stuck job to the end of the archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobRenewal {
+pub struct JobRefresh {
     /// The job's current ID.
     pub id: RunId,
     /// The result of searching for that ID.

@@ -194,8 +194,8 @@ predicates! {
         fn records_blockers;
         /// A job's history has the time of its worker's last step or write.
         fn notes_job_activity;
-        /// The check for lost updates follows the copies of an object that a run has read, and the reads of earlier runs.
-        fn tracks_copies;
+        /// The check for lost updates follows every read of an object by a run, and the reads of earlier runs.
+        fn tracks_held_reads;
         /// A write that can drop the commits of others needs approval, unless a rule decides otherwise.
         fn holds_discards;
         /// A rule that holds the pushes to `*/refs` also holds those to deeper repositories.
@@ -246,8 +246,8 @@ predicates! {
         fn explains_stale_deletions;
         /// A write of a whole object that was not compared with a draft's read does not make that read current.
         fn keeps_stale_pins;
-        /// A lookup can fence out the lost copies of every write to a guarded upstream.
-        fn fences_lost_copies;
+        /// A lookup can fence out the lost sends of every write to a guarded upstream.
+        fn fences_lost_sends;
         /// The rejection of a write that a draft binds says so.
         fn explains_outdated_drafts;
         /// A pool skips its frozen and forbidden members. Otherwise it grants the former, and is rejected for the latter.

@@ -37,9 +37,9 @@ impl Features {
 }
 
 impl State {
-    /// Records a write as its first copy is sent.
+    /// Records a write at its first send.
     pub(crate) fn record_job_write(&mut self, run: RunId, write: &GatewayWrite, operation: &Operation) {
-        // Only the worker of a strict job decides whether a write is a repetition.
+        // Only the worker of a job decides whether a write is a repetition.
         if self.jobs.job_id_of(run).is_some_and(|id| self.jobs.history(id).is_some()) {
             return;
         }

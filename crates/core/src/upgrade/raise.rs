@@ -19,7 +19,7 @@ impl State {
             self.index_open_jobs();
         }
         if (self.level + 1..=to).contains(&level::JOB_IDENTITY) {
-            self.jobs.renew_kept();
+            self.jobs.refresh_kept();
             self.link_earlier_ids();
         }
         if (self.level + 1..=to).contains(&level::CONTINUATION) {

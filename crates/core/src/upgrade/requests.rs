@@ -54,7 +54,7 @@ impl Request {
             Self::ExpireArchived(_) => ARCHIVE,
             Self::AdvanceWebhook(..) => CONSOLE,
             Self::Renewals(_) => FIDELITY,
-            Self::RenewArchivedJob(_) => JOB_IDENTITY,
+            Self::RefreshArchivedJob(_) => JOB_IDENTITY,
             Self::Presence(_) => QUEUE,
             Self::Deadlocks(_) | Self::AdvanceFences => HANDOFF,
             Self::Tick
@@ -225,7 +225,7 @@ impl GatewayRequest {
         if let Self::Write(_, write, _) = self
             && let Some(rules) = &mut write.check
         {
-            (rules.repeats_reads, rules.may_follow_listing, rules.keeps_no_copy) = (false, false, false);
+            (rules.repeats_reads, rules.may_follow_listing, rules.keeps_no_read) = (false, false, false);
             rules.patch_body = None;
             if let Some(inspection) = &mut write.inspection {
                 inspection.changed_members = None;

@@ -116,32 +116,32 @@ fn a_read_from_level_9_meets_the_changes_of_both_levels() {
 fn a_pin_survives_a_snapshot_and_no_replica_of_0_1_2_resends_its_write() {
     let (mut world, [run, _]) = world();
     observe(&mut world, run, "docs/a", ObjectState::Version(7));
-    let copy = |request| ClientWrite::new(run, request, "docs/a", 1).with_effect(WriteEffect::Replace);
-    let mut first = copy(1).inspected();
+    let send = |request| ClientWrite::new(run, request, "docs/a", 1).with_effect(WriteEffect::Replace);
+    let mut first = send(1).inspected();
     start(&mut world, &mut first, Some(7)).unwrap();
     first.report(&mut world, AttemptOutcome::Unknown);
     let restored = State::from_bytes(&world.state.to_bytes()).unwrap();
     assert_eq!(restored, world.state);
-    let [old, new] = [copy(2), copy(3).inspected()]
+    let [old, new] = [send(2), send(3).inspected()]
         .map(|mut retry| retry.step(&mut world).and_then(|_| retry.step(&mut world)).unwrap());
     assert!(old.fence.is_none() && new.fence.is_some());
     assert_eq!(new.check, Some(CheckStatus::Started { pin: Some("7".into()), previous: None }));
 }
 
 #[test]
-fn every_copy_has_the_key_of_the_first_and_no_replica_of_0_1_2_resends_a_forwarded_one() {
+fn every_send_has_the_key_of_the_first_and_no_replica_of_0_1_2_resends_a_forwarded_one() {
     for first_key in [Some("order-42".to_owned()), None] {
         let (mut world, [run, _]) = world();
-        let copy = |request, key: Option<String>| {
-            let mut copy = ClientWrite::new(run, request, "pay/a", 1).with_effect(WriteEffect::Replace);
-            (copy.write.check, copy.write.upstream_key) = (key.as_ref().map(|_| CheckRules::default()), key);
-            copy
+        let send = |request, key: Option<String>| {
+            let mut sent = ClientWrite::new(run, request, "pay/a", 1).with_effect(WriteEffect::Replace);
+            (sent.write.check, sent.write.upstream_key) = (key.as_ref().map(|_| CheckRules::default()), key);
+            sent
         };
-        let mut first = copy(1, first_key.clone());
+        let mut first = send(1, first_key.clone());
         first.step(&mut world).unwrap();
         first.report(&mut world, AttemptOutcome::Unknown);
         assert_eq!(State::from_bytes(&world.state.to_bytes()).unwrap(), world.state);
-        let [old, new] = [copy(2, None), copy(3, Some("other".into()))].map(|mut retry| {
+        let [old, new] = [send(2, None), send(3, Some("other".into()))].map(|mut retry| {
             let status = retry.step(&mut world).and_then(|_| retry.step(&mut world)).unwrap();
             retry.report(&mut world, AttemptOutcome::Unknown);
             status

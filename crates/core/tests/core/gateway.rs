@@ -16,7 +16,7 @@ const RESOURCES: [&str; 4] = ["a/b", "a/b/c", "a/b/c/d", "a/b/c-d"];
 const OUTCOMES: [AttemptOutcome; 4] =
     [AttemptOutcome::Succeeded, AttemptOutcome::Failed, AttemptOutcome::NoEffect, AttemptOutcome::Unknown];
 
-/// One copy of a write on its way to the upstream.
+/// One send of a write on its way to the upstream.
 struct Sent {
     key: usize,
     start: GatewayStart,
@@ -77,7 +77,7 @@ impl Model {
         self.version = Some(status.unwrap().version.unwrap().parse().unwrap());
     }
 
-    /// Like a node, makes new IDs for each copy of a request.
+    /// Like a node, makes new IDs for each send of a request.
     fn claim(&mut self, key: usize, begin: &GatewayBegin, starts: bool) -> Option<Box<GatewayStatus>> {
         let (id, fingerprint) = (self.world.id(), format!("sha256:{key:064}").parse().unwrap());
         let ids = (OperationId::from_bits(id), ApprovalId::from_bits(id));
@@ -133,7 +133,7 @@ impl Model {
         Some(())
     }
 
-    /// Reports an attempt, possibly again, and then delivers a late copy of its start.
+    /// Reports an attempt, possibly again, and then delivers a late send of its start.
     fn report(&mut self, age: usize, outcome: AttemptOutcome) -> Option<()> {
         let sent = self.sent.iter_mut().nth_back(age)?;
         let (start, outcome) = (sent.start.clone(), *sent.outcome.get_or_insert(outcome));

@@ -327,7 +327,7 @@ fn first_wave_is_empty_if_all_jobs_are_blocked() {
 }
 
 #[test]
-fn long_lists_are_marked_truncated_but_waves_are_complete() {
+fn long_lists_are_flagged_truncated_but_waves_are_complete() {
     let planned = plan(&jobs(&vec![vec![("a/b", Way::Exclusive)]; 200]));
     assert_eq!((planned.conflicts.len(), planned.conflicts_truncated), (10_000, true));
     let last = planned.conflicts.last().unwrap();

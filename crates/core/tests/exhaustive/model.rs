@@ -1,7 +1,7 @@
 //! Two clients that each want one write to take effect, and two replicas of a gateway.
 //!
-//! A replica may pause between any two of its steps, and a copy may land late or never. The other faults are counted.
-use crate::upstream::{Upstream, Violation, WriteCopy};
+//! A replica may pause between any two of its steps, and a send may land late or never. The other faults are counted.
+use crate::upstream::{Upstream, Violation, WriteSend};
 use ringfence_core::{Actor, GatewayRequest, OperationRequest, Request, RequestKind};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, RunId,
@@ -33,7 +33,7 @@ pub(crate) struct Scenario {
     pub(crate) has_holder: bool,
     /// If set, writes are inspected and pinned, and a person makes this many at the upstream.
     pub(crate) outside_writes: Option<u8>,
-    /// The time limit of an attempt. A tick is 6 s, and a copy settles in 5 s.
+    /// The time limit of an attempt. A tick is 6 s, and a send settles in 5 s.
     pub(crate) timeout_ms: u64,
     /// The first request and the retries of each client.
     pub(crate) requests: u64,
@@ -56,7 +56,7 @@ pub(crate) enum Action {
     /// The client of a request gives up on it.
     Disconnect(usize),
     Crash(u64),
-    /// A request's step reaches the cluster, and a second copy of it is delayed.
+    /// A request's step reaches the cluster, and a duplicate of it is delayed.
     AdvanceTwice(usize),
     DeliverDelayedStep,
 }
@@ -97,8 +97,8 @@ enum Phase {
     /// With the version of the cluster's request.
     Inspecting(u64),
     /// With the deadline of the attempt.
-    Started(WriteCopy, u64),
-    Sent(WriteCopy),
+    Started(WriteSend, u64),
+    Sent(WriteSend),
     /// The operation has ended, and the client has no response yet.
     Responding,
 }
@@ -194,8 +194,8 @@ impl Model {
                 Phase::Waiting(wait) => {
                     !request.is_connected || request.write.wait(&self.world, wait).is_none()
                 }
-                Phase::Sent(copy) => {
-                    self.upstream.landed.contains(&copy) || self.upstream.refused.contains(&copy)
+                Phase::Sent(sent) => {
+                    self.upstream.landed.contains(&sent) || self.upstream.refused.contains(&sent)
                 }
                 Phase::Ready | Phase::Inspecting(_) | Phase::Started(..) | Phase::Responding => true,
             };
@@ -241,7 +241,7 @@ impl Model {
                 return self.advance(request);
             }
             Action::DeliverDelayedStep => {
-                // The node that receives the copy makes new IDs.
+                // The node that receives the send makes new IDs.
                 let Some(GatewayRequest::Write(run, write, mut ids)) = self.delayed.take() else {
                     return Ok(None);
                 };
@@ -250,9 +250,9 @@ impl Model {
                 ids.lease = ringfence_protocol::LeaseId::from_bits(bits);
                 drop(gateway::call(&mut self.world, GatewayRequest::Write(run, write, ids)));
             }
-            Action::Land(copy) => {
-                self.upstream.land(copy, self.scenario.effect)?;
-                let has_landed = |client| self.upstream.landed.iter().any(|copy| copy.client == client);
+            Action::Land(sent) => {
+                self.upstream.land(sent, self.scenario.effect)?;
+                let has_landed = |client| self.upstream.landed.iter().any(|sent| sent.client == client);
                 return Ok((has_landed(0) && has_landed(1)).then_some(Event::BothLanded));
             }
             Action::WriteOutside => {
@@ -311,21 +311,21 @@ impl Model {
         let (request, now_ms) = (&mut self.requests[index], self.world.log_ms);
         match request.phase {
             Phase::Ready | Phase::Waiting(_) => return self.step(index),
-            Phase::Started(copy, deadline_ms) if request.is_connected && now_ms < deadline_ms => {
-                self.upstream.in_flight.push((copy, now_ms + SETTLE_MS));
-                request.phase = Phase::Sent(copy);
+            Phase::Started(sent, deadline_ms) if request.is_connected && now_ms < deadline_ms => {
+                self.upstream.in_flight.push((sent, now_ms + SETTLE_MS));
+                request.phase = Phase::Sent(sent);
             }
             Phase::Started(..) => self.report(index, AttemptOutcome::NoEffect, None),
             Phase::Inspecting(version) => {
                 request.write.found(version, Some(self.upstream.landed.len() as u64));
                 request.phase = Phase::Ready;
             }
-            Phase::Sent(copy) if self.upstream.refused.contains(&copy) => {
+            Phase::Sent(sent) if self.upstream.refused.contains(&sent) => {
                 self.report(index, AttemptOutcome::NoEffect, Some(AttemptEffect::Deferred));
                 return Ok(Some(Event::PinFailed));
             }
-            Phase::Sent(copy) => {
-                let states = copy.pin.map(|pin| ObjectState::Version(pin as u64 + 1)).into_iter().collect();
+            Phase::Sent(sent) => {
+                let states = sent.pin.map(|pin| ObjectState::Version(pin as u64 + 1)).into_iter().collect();
                 let effect = AttemptEffect::Written(WrittenObjects { states, ..WrittenObjects::default() });
                 self.report(index, AttemptOutcome::Succeeded, Some(effect));
             }
@@ -381,8 +381,8 @@ impl Model {
         if request.write.write.claim.needs_approval && !self.approved.contains(&operation) {
             return Err(Violation::Unapproved);
         }
-        let copy = WriteCopy { client, operation, start: self.starts, read: self.clients[client].read, pin };
-        request.phase = Phase::Started(copy, self.world.log_ms + self.scenario.timeout_ms);
+        let sent = WriteSend { client, operation, start: self.starts, read: self.clients[client].read, pin };
+        request.phase = Phase::Started(sent, self.world.log_ms + self.scenario.timeout_ms);
         self.starts += 1;
         let has_settled = was_unknown && self.scenario.effect == WriteEffect::Modify;
         Ok((status.starts > 1)

@@ -34,11 +34,11 @@ fn search(roots: &[PathBuf]) -> Vec<PathBuf> {
     found
 }
 
-/// A server does not notice the attempt: it either has another type of socket, or gets no datagram.
+/// A server does not notice this: it either has another type of socket, or gets no datagram.
 fn has_server(path: &Path) -> bool {
-    let attempt = || UnixDatagram::unbound()?.connect(path);
+    let connect = || UnixDatagram::unbound()?.connect(path);
     path.metadata().is_ok_and(|it| it.file_type().is_socket())
-        && !attempt().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        && !connect().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 impl Layout {

@@ -266,7 +266,7 @@ impl Shared {
         let connection = interim::Connection::new(stream);
         let stream = fragments.watch(connection.clone());
         let service = service_fn(move |mut request: Request<Incoming>| {
-            fragments.mark(&mut request);
+            fragments.tag(&mut request);
             request.extensions_mut().insert(connection.clone());
             // Many clients send no password. A wrong one is meant for the proxy of another run.
             let is_admitted = if request.headers().contains_key("proxy-authorization") {
@@ -373,7 +373,7 @@ impl Shared {
         let stream = fragments.watch(connection.clone());
         let service =
             service_fn(move |mut request: Request<Incoming>| -> BoxFuture<'static, Result<_, Failure>> {
-                fragments.mark(&mut request);
+                fragments.tag(&mut request);
                 request.extensions_mut().insert(connection.clone());
                 let shared = Arc::clone(&self);
                 let host = request.headers().get("host").and_then(|host| host.to_str().ok());

@@ -24,7 +24,7 @@ use tokio::{io::copy_bidirectional, net::TcpStream};
 use tokio_rustls::TlsConnector;
 use tower::ServiceExt;
 
-const ATTEMPT_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+const CONNECT_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
 
 pub(super) struct Passage {
     proxies: Matcher,
@@ -111,16 +111,16 @@ impl Passage {
             return Ok(None);
         }
         // An address that does not respond must not hold up the next.
-        let attempts: Vec<_> = (0..)
+        let connections: Vec<_> = (0..)
             .zip(addresses)
             .map(|(rank, address)| {
-                tokio::time::sleep(ATTEMPT_DELAY * rank).then(move |()| TcpStream::connect(address)).boxed()
+                tokio::time::sleep(CONNECT_DELAY * rank).then(move |()| TcpStream::connect(address)).boxed()
             })
             .collect();
-        if attempts.is_empty() {
+        if connections.is_empty() {
             return Err("the name cannot be resolved".into());
         }
-        let (stream, _) = futures_util::future::select_ok(attempts).await?;
+        let (stream, _) = futures_util::future::select_ok(connections).await?;
         stream.set_nodelay(true)?;
         Ok(Some(Box::new(stream)))
     }

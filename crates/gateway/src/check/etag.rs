@@ -1,5 +1,5 @@
 //! Objects whose state is an `ETag`: the part that S3 and hand-written routes share.
-use super::{FirstCopy, Found, Landing, Reader, Summary, digest, reader::is_missing};
+use super::{FirstSend, Found, Landing, Reader, Summary, digest, reader::is_missing};
 use crate::{request::Call, response::Buffered, syntax::headers::set};
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
@@ -110,7 +110,7 @@ pub(crate) fn pinned<'a>(call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
 }
 
 /// Decides what the object's headers alone can. Continues if it has changed since the write was sent, and exists.
-pub(crate) fn compare(call: &Call<'_>, first: &FirstCopy, head: &Buffered) -> ControlFlow<Landing> {
+pub(crate) fn compare(call: &Call<'_>, first: &FirstSend, head: &Buffered) -> ControlFlow<Landing> {
     let (before, current) = (state_of(first.pin.as_deref().or_else(|| chosen(call))), state_of(tag_of(head)));
     debug!(before = %Summary(&before), current = %Summary(&current), "compared the object with its state before the lost write");
 

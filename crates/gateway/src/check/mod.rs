@@ -73,7 +73,7 @@ impl fmt::Display for Summary<'_> {
 }
 
 /// The facts about a write whose response was lost.
-pub(crate) struct FirstCopy {
+pub(crate) struct FirstSend {
     pub(crate) pin: Option<String>,
     /// The state in which the last gateway write before it left the object.
     pub(crate) previous: Option<ObjectState>,
@@ -87,11 +87,11 @@ pub(crate) struct FirstCopy {
 pub(crate) enum Landing {
     /// The object has the write's result, and did not before. This stands in for the response.
     Landed(Buffered),
-    /// The same, but only another copy can get a response.
+    /// The same, but only another send can get a response.
     Arrived,
-    /// Nothing speaks against another copy.
+    /// Nothing speaks against another send.
     Open,
-    /// The object is in some other state, which another copy could overwrite.
+    /// The object is in some other state, which another send could overwrite.
     Superseded,
 }
 
@@ -185,13 +185,13 @@ pub(crate) trait Model: Sync {
         false
     }
 
-    /// Whether a second copy is harmless, as far as the route permits one. `inspection` is that of the first.
+    /// Whether a resend is harmless, as far as the route permits one. `inspection` is that of the first.
     fn permits_resend(&self, _call: &Call<'_>, _inspection: Option<&Inspection>) -> bool {
         true
     }
 
-    /// Whether the upstream rejects or ignores a copy that arrives after another has had its effect.
-    fn excludes_late_copies(&self, _call: &Call<'_>) -> bool {
+    /// Whether the upstream rejects or ignores a send that arrives after another has had its effect.
+    fn excludes_late_sends(&self, _call: &Call<'_>) -> bool {
         false
     }
 
@@ -214,7 +214,7 @@ pub(crate) trait Model: Sync {
     }
 
     /// Reads the object of a write whose response was lost.
-    async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
         routes::landing(reader, first).await
     }
 

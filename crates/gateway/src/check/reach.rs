@@ -181,7 +181,7 @@ pub(crate) fn of_children(call: &Call<'_>) -> Result<Vec<WriteTarget>, Problem> 
             conditions,
             ..WriteTarget::new(resource.scope(), actions(&[call.action().as_str()]))
         };
-        // A trailing slash marks a collection. Without one, only a rule for a child shows that there can be any.
+        // A trailing slash indicates a collection. Without one, only a rule for a child shows that there can be any.
         let is_unbounded = deletes
             && call.path().ends_with('/')
             && call.upstream.routes.iter().any(|route| route.method == "PROPFIND");

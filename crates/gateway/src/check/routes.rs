@@ -1,6 +1,6 @@
 //! APIs of which only the routes are known: hand-written ones and the tools of an MCP server.
 use super::preview::{Content, Review, named_by};
-use super::{FirstCopy, Found, Landing, Model, Reader, content, etag, reader::is_missing, words};
+use super::{FirstSend, Found, Landing, Model, Reader, content, etag, reader::is_missing, words};
 use crate::{
     config::{EtagUse, Route, VersionSource},
     request::Call,
@@ -221,7 +221,7 @@ pub(crate) fn no_tag_warning(resource: &ResourceId) -> String {
     )
 }
 
-pub(crate) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+pub(crate) async fn landing(reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
     let call = reader.call();
     if call.route.etag.is_none() || (first.pin.is_none() && etag::chosen(call).is_none()) {
         return Ok(Landing::Open);
@@ -233,7 +233,7 @@ pub(crate) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Lan
         }
         ControlFlow::Continue(()) => Landing::Superseded,
     };
-    // The upstream replays its own response if the first copy has landed, and otherwise checks the condition.
+    // The upstream replays its own response if the first send has landed, and otherwise checks the condition.
     let is_harmless = call.route.idempotency.is_some() && call.route.etag == Some(EtagUse::Pin);
     Ok(if is_harmless { Landing::Open } else { landing })
 }

@@ -106,7 +106,7 @@ pub(crate) async fn record(
     client: &Client,
     deliveries: &GatewayDeliveries,
 ) -> Result<(), ringfence_client::Error> {
-    let call = Call::renewal("/v1/gateway/deliveries", deliveries);
+    let call = Call::idempotent_post("/v1/gateway/deliveries", deliveries);
     send(client, "deliveries", call).await.map(drop)
 }
 
@@ -114,7 +114,9 @@ pub(crate) async fn observe(
     client: &Client,
     observations: &GatewayObservations,
 ) -> Result<(), ringfence_client::Error> {
-    send(client, "observations", Call::renewal("/v1/gateway/observations", observations)).await.map(drop)
+    send(client, "observations", Call::idempotent_post("/v1/gateway/observations", observations))
+        .await
+        .map(drop)
 }
 
 /// A final response on its way to the client. Dropping it unsent makes the cluster expect a retry.

@@ -106,7 +106,7 @@ impl Cluster<'_> {
     pub(crate) async fn report(&self, mut report: GatewayReport) -> Result<GatewayStatus, Error> {
         let deadline = tokio::time::Instant::now() + REPORT_WITHIN;
         loop {
-            match send(self.client, "report", Call::renewal("/v1/gateway/report", &report)).await {
+            match send(self.client, "report", Call::idempotent_post("/v1/gateway/report", &report)).await {
                 Ok(status) => return Ok(status),
                 Err(error) if error.code() == Some(ErrorCode::BodyTooLarge) && !report.changes.is_empty() => {
                     report.changes.clear();

@@ -24,7 +24,7 @@ use ringfence_protocol::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-/// The start of a comment in which a draft marks what its document does not state.
+/// The start of a comment in which a draft flags what its document does not state.
 pub(crate) const GUESS: &str = "# Guess:";
 /// The size above which the body of a request goes to disk in transparent mode.
 pub(crate) const MEMORY_REQUEST_BYTES: usize = 1 << 20;
@@ -293,7 +293,7 @@ pub(crate) struct Route {
     pub(crate) kind: Option<Kind>,
     /// Whether each call makes a new object. Such calls run in parallel. Transparent mode only.
     pub(crate) creates: bool,
-    /// Whether two copies of a request have the effect of one. **The gateway then resends a write whose outcome is
+    /// Whether two sends of a request have the effect of one. **The gateway then resends a write whose outcome is
     /// unknown.** Cannot be combined with `creates`. Transparent mode only.
     pub(crate) repeatable: bool,
     /// The longest time for which the upstream can keep working on a request: 1 to 3,600,000. Without it, an unknown

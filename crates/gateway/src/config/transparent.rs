@@ -34,7 +34,7 @@ pub(crate) enum Kind {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum UnseenChanges {
     Reject,
-    /// The write is sent, and marked in its operation.
+    /// The write is sent, and flagged in its operation.
     Warn,
 }
 
@@ -304,7 +304,7 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
     )?;
     ensure(
         !(route.creates && route.repeatable),
-        "two copies of a create make two objects; remove `creates` or `repeatable`",
+        "two sends of a create make two objects; remove `creates` or `repeatable`",
     )?;
     ensure(
         !(route.is_read() && (route.creates || route.repeatable)),

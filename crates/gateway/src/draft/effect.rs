@@ -133,7 +133,7 @@ pub(super) fn infer<'a>(endpoint: &Endpoint<'a>, shapes: &BTreeSet<String>) -> E
         action: action.into(),
         settings,
     };
-    let repeatable = || guess("a second copy of the request changes nothing more.", "repeatable = true");
+    let repeatable = || guess("a resend of the request changes nothing more.", "repeatable = true");
     let mut effect = match endpoint.method {
         "get" | "post" if endpoint.is_procedure() => of_procedure(endpoint),
         "get" if names_an_effect(endpoint.path) && is_verb(READS, &endpoint.first_word()) => {

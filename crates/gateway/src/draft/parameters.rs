@@ -71,7 +71,7 @@ impl Parameters {
             let is_stated = parameter["x-multi-segment"] == true || parameter["allowReserved"] == true;
             let has_slashes =
                 is_stated || words(name).last().is_some_and(|word| PATH_WORDS.contains(&word.as_str()));
-            // A discovery document marks a parameter that takes the rest of the path.
+            // A discovery document flags a parameter that takes the rest of the path.
             let has_slashes = has_slashes && endpoint.document["x-discovery"] != true;
             let wildcard =
                 endpoint.path.strip_suffix(&format!("{{{name}}}")).filter(|_| has_slashes && !is_integer);

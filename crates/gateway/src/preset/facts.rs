@@ -2,7 +2,7 @@
 use std::{any::Any, collections::BTreeMap, sync::Arc};
 
 /// One of a protocol's facts, as [`declare_facts`] defines them.
-pub(crate) trait FactName: Copy {
+pub(crate) trait FactName: Send {
     fn name(self) -> &'static str;
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Facts {
     pub(crate) summary: Option<String>,
     /// The query to send, if a part of the client's is addressed to the gateway.
     pub(crate) query: Option<String>,
-    /// Whether the upstream refuses a second copy of this write, which can therefore be resent.
+    /// Whether the upstream refuses this write a second time, so that it can be resent.
     pub(crate) is_unique: bool,
     /// The ID of the client's lock under which it makes this write.
     pub(crate) lock: Option<String>,

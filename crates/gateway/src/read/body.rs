@@ -98,7 +98,7 @@ impl FilteredBody {
         self,
         held: Vec<Vec<u8>>,
         error: Option<BodyError>,
-        is_marked: bool,
+        is_flagged: bool,
         before_end: impl Future<Output = Result<(), BodyError>> + Send + 'static,
     ) -> Body {
         let rest = stream::try_unfold(
@@ -113,7 +113,7 @@ impl FilteredBody {
                     return Ok(None);
                 }
                 let chunk = match body.next().await {
-                    Ok(_) if body.has_masked() && !is_marked => Err(BodyError::Secret),
+                    Ok(_) if body.has_masked() && !is_flagged => Err(BodyError::Secret),
                     other => other,
                 };
                 if let Err(error @ BodyError::Secret) = &chunk {

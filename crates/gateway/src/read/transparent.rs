@@ -114,12 +114,12 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     let record = sample.filter(|_| is_shown).and_then(|sample| sample.into_record(call, observations));
     let client = cluster.client.clone();
     let record = async move { if let Some(record) = record { record.send(&client).await } else { Ok(()) } };
-    let is_marked = headers.contains_key(MASKED_HEADER);
+    let is_flagged = headers.contains_key(MASKED_HEADER);
     let body = if body.has_ended() && error.is_none() {
         record.await.map_err(|error| rejection(&error))?;
-        body.into_body(held, None, is_marked, async { Ok(()) })
+        body.into_body(held, None, is_flagged, async { Ok(()) })
     } else {
-        body.into_body(held, error, is_marked, async { Ok(record.await?) })
+        body.into_body(held, error, is_flagged, async { Ok(record.await?) })
     };
     Ok((head.status, headers, body).into_response())
 }

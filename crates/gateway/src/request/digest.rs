@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 pub(crate) struct Digests {
     /// The SHA-256 of the bytes.
     pub(crate) bytes: String,
-    /// A hash that ignores only the multipart boundary, which a client picks for each attempt.
+    /// A hash that ignores only the multipart boundary, which a client picks for each send.
     pub(crate) content: String,
 }
 

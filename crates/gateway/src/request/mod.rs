@@ -37,7 +37,7 @@ use ringfence_protocol::{
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Resend period if a late copy is harmless at any time.
+/// Resend period if a late send is harmless at any time.
 const MAX_RESEND_MS: u64 = 86_400_000;
 
 const ONE_ETAG: &str = "send the one ETag of your last read in If-Match";

@@ -9,7 +9,7 @@ pub(super) struct Part {
     pub(super) is_shown: bool,
 }
 
-/// Returns the headers and content of each part, without the boundary that a client picks for every attempt.
+/// Returns the headers and content of each part, without the boundary that a client picks for every send.
 ///
 /// Returns `None` unless the body is so regular that every parser finds the same parts.
 pub(super) fn sections<'a>(content_type: &str, body: &'a [u8]) -> Option<Vec<&'a [u8]>> {

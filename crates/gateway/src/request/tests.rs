@@ -88,8 +88,8 @@ fn samples() -> impl Strategy<Value = Sample> {
 
 impl Sample {
     fn target(&self) -> String {
-        let mark = if self.query.is_empty() { "" } else { "?" };
-        format!("/files/{}{mark}{}", self.segments.join("/"), self.query.join("&"))
+        let separator = if self.query.is_empty() { "" } else { "?" };
+        format!("/files/{}{separator}{}", self.segments.join("/"), self.query.join("&"))
     }
 
     fn body(&self) -> String {

@@ -26,7 +26,7 @@ use ringfence_protocol::{
 };
 use std::sync::Arc;
 
-/// Marks a response in which a secret was replaced.
+/// Flags a response in which a secret was replaced.
 pub(crate) const MASKED_HEADER: &str = "ringfence-masked";
 const MAX_HEADER_DETAIL_CHARS: usize = 1000;
 const ESCAPED_IN_DETAIL: &AsciiSet = &CONTROLS.add(b'%');

@@ -255,7 +255,7 @@ async fn serve(
     let fragments = Fragments::default();
     // Each request is a task, so that a write is reported even if the agent disconnects. It keeps the permit.
     let service = service_fn(|mut request: http::Request<_>| {
-        fragments.mark(&mut request);
+        fragments.tag(&mut request);
         let (abandoned, permit) = (shared.draining.child_token(), Arc::clone(&permit));
         let response = handler::handle(Arc::clone(&shared), upstream.clone(), request, abandoned.clone());
         let task = shared.tasks.spawn(Box::pin(async move {

@@ -127,7 +127,7 @@ impl<'a> Reporter<'a> {
             rejections: shared.rejections.recent.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
         let report = Announcement { replica, condition: Some(shared.condition(&self.url, &self.access)) };
-        shared.client.send(Call::renewal("/v1/gateways", &report).within(limit)).await.map(drop)
+        shared.client.send(Call::idempotent_post("/v1/gateways", &report).within(limit)).await.map(drop)
     }
 
     async fn until_changed(&self, reported: Condition) {

@@ -62,7 +62,7 @@ pub(crate) struct Host {
     pub(crate) era: Era,
     /// The `_meta` for the server.
     pub(crate) meta: Object,
-    /// The headers of the request, if they must repeat the arguments that the tool marks.
+    /// The headers of the request, if they must repeat the arguments that the tool flags.
     pub(crate) mirrors: Option<HeaderMap>,
 }
 

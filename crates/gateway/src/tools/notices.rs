@@ -57,7 +57,7 @@ pub(super) fn of_problem(problem: &Problem) -> Reply {
         )
     });
     let advice = match problem.error {
-        // No read renews a job's draft.
+        // No read refreshes a job's draft.
         ErrorCode::StaleVersion if problem.field.as_deref() == Some(ringfence_protocol::CALL_HEADER) => {
             "Nothing was changed."
         }

@@ -53,7 +53,7 @@ impl Write<'_> {
         let call = self.context.call;
         let connection = self.backend.connect(self.context).await?;
 
-        // A resend must carry the key of the first copy, or the upstream could not deduplicate it.
+        // A resend must carry the key of the first send, or the upstream could not deduplicate it.
         let upstream_key =
             if operation.has_not_begun() { &call.upstream_key } else { &operation.upstream_key };
         let start = GatewayStart {
@@ -104,7 +104,7 @@ impl Write<'_> {
         let is_resend = self.is_in_doubt();
         let context = Context { call: pinned.as_ref().unwrap_or(self.context.call), ..self.context };
 
-        let (mut sent, mut copy) = (Sent::NOTHING, None);
+        let (mut sent, mut sent_attempt) = (Sent::NOTHING, None);
         if is_wanted
             && let Some(fence) = status.fence
             && let Some(running) = &status.operation
@@ -128,7 +128,7 @@ impl Write<'_> {
             if !is_held || Box::pin(self.confirm_guard(&attempt, status.lookup_grant.as_deref())).await {
                 sent = connection.send(context, &attempt).await;
             }
-            copy = Some(attempt);
+            sent_attempt = Some(attempt);
         } else if is_wanted {
             debug!("the write is not sent: its attempt is not running under the lease that it needs");
         } else {
@@ -141,11 +141,12 @@ impl Write<'_> {
         }
 
         let mut is_conclusive = false;
-        if let Some(copy) = copy
+        if let Some(sent_attempt) = sent_attempt
             && self.context.call.upstream.guarded
             && sent.outcome == AttemptOutcome::Failed
         {
-            is_conclusive = Box::pin(self.take_rejection(&mut sent, &operation, &copy, &status)).await;
+            is_conclusive =
+                Box::pin(self.take_rejection(&mut sent, &operation, &sent_attempt, &status)).await;
         }
         let status = self.report_outcome(&operation, Some(attempt), &sent, is_conclusive).await;
         (sent, status)
@@ -168,7 +169,7 @@ impl Write<'_> {
         self.report_outcome(operation, attempt, sent, false).await
     }
 
-    /// `is_conclusive` is whether `sent` has a rejection that holds for every copy.
+    /// `is_conclusive` is whether `sent` has a rejection that holds for every send.
     async fn report_outcome(
         &self,
         operation: &Operation,

@@ -1,7 +1,7 @@
 //! The steps of the check for lost updates during one write: inspect its objects, pin it, and report its result.
 use super::{Write, recording::Recording};
 use crate::{
-    check::{FirstCopy, Found, Landing, Model, Reader, content, etag, model_of, routes},
+    check::{FirstSend, Found, Landing, Model, Reader, content, etag, model_of, routes},
     config::UnseenChanges,
     request::Call,
     response::{Buffered, errors},
@@ -29,12 +29,12 @@ const USUAL_SPELLING: &str = "spelling";
 
 #[derive(Default)]
 struct Progress {
-    /// The first object before the first copy.
+    /// The first object before the first send.
     before: Option<Found>,
     /// The calls of MCP read tools that were repeated before the write, and the time at which that ended.
     repeated: Option<(Vec<String>, Instant)>,
     sent_at: Option<Instant>,
-    /// Whether a copy may have changed the object, so that a later inspection says nothing about its earlier state.
+    /// Whether a send may have changed the object, so that a later inspection says nothing about its earlier state.
     is_in_doubt: bool,
     deferrals: u32,
     is_deferred: bool,
@@ -45,7 +45,7 @@ struct Progress {
     failed_pin: Option<String>,
     /// The number of attempts of any request, and of those of this one that can no longer take effect.
     starts: u32,
-    ended_copies: u32,
+    ended_sends: u32,
 }
 
 /// The check of one request.
@@ -98,10 +98,10 @@ impl Check {
         std::mem::take(&mut progress.is_deferred) && !progress.is_in_doubt
     }
 
-    /// Notes that no copy has had an effect, or can still have one.
+    /// Notes that no send has had an effect, or can still have one.
     pub(super) fn clear_doubt(&self) {
         let mut progress = self.progress();
-        (progress.is_in_doubt, progress.ended_copies) = (false, progress.starts);
+        (progress.is_in_doubt, progress.ended_sends) = (false, progress.starts);
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
@@ -120,7 +120,7 @@ impl Check {
     pub(super) fn explain(&self, context: Context<'_>, mut problem: Problem) -> Problem {
         let call = context.call;
         let is_stale = problem.error == ErrorCode::StaleVersion && call.route.tool.is_none();
-        // The function of an invocation reads by itself, and no read renews a draft.
+        // The function of an invocation reads by itself, and no read refreshes a draft.
         let is_final = problem.field.as_deref() == Some(ringfence_protocol::CALL_HEADER);
         if !is_stale || call.invocation.is_some() || is_final {
             return problem;
@@ -169,7 +169,7 @@ impl<'a> Write<'a> {
         Some((self.session?.recording.as_ref()?, self.check_and_reader()?.1))
     }
 
-    /// Whether an earlier copy may have taken effect.
+    /// Whether an earlier send may have taken effect.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.check_and_reader().is_some_and(|(check, _)| check.progress().is_in_doubt)
     }
@@ -228,7 +228,7 @@ impl<'a> Write<'a> {
             inspection.skipped.push(SkippedStep::Pin);
         }
 
-        // Once a copy may have landed, the object no longer shows its state from before the write.
+        // Once a send may have landed, the object no longer shows its state from before the write.
         let mut progress = check.progress();
         if !progress.is_in_doubt {
             progress.before = first;
@@ -256,12 +256,12 @@ impl<'a> Write<'a> {
         check.model.pinned(self.context.call, spelled).filter(|_| !self.is_pin_refused(pin))
     }
 
-    /// Returns whether the gateway's own condition made the first copy fail. The client must not see that response.
+    /// Returns whether the gateway's own condition made the first send fail. The client must not see that response.
     pub(super) async fn has_failed_pin(&self, sent: &Sent) -> bool {
         let Some((check, reader)) = self.check_and_reader() else { return false };
         let Some(response) = &sent.response else { return false };
 
-        // The condition of a resend can fail merely because the first copy has landed.
+        // The condition of a resend can fail merely because the first send has landed.
         let is_rejected = matches!(sent.outcome, AttemptOutcome::Failed | AttemptOutcome::NoEffect);
         if !is_rejected || check.progress().is_in_doubt || check.model.is_spent(self.context.call, response) {
             return false;
@@ -312,8 +312,8 @@ impl<'a> Write<'a> {
             || sent.response.as_ref().is_some_and(|it| errors::has_finished(call, it));
         let (is_resend, have_all_ended) = {
             let mut progress = check.progress();
-            progress.ended_copies += u32::from(has_ended && is_attempt);
-            (progress.is_in_doubt, progress.starts > 0 && progress.ended_copies >= progress.starts)
+            progress.ended_sends += u32::from(has_ended && is_attempt);
+            (progress.is_in_doubt, progress.starts > 0 && progress.ended_sends >= progress.starts)
         };
 
         let is_stored = sent.response.as_ref().is_some_and(|it| errors::is_stored_result(call, it));
@@ -323,7 +323,7 @@ impl<'a> Write<'a> {
 
                 let response = sent.response.as_ref()?;
                 let mut written = self.written_objects(response).await?;
-                written.is_final = have_all_ended || check.model.excludes_late_copies(call);
+                written.is_final = have_all_ended || check.model.excludes_late_sends(call);
                 written.is_pending = response.status == StatusCode::ACCEPTED && call.route.may_apply_later;
                 // A route can count "exists already" as a success.
                 if response.status.is_client_error() && !is_resend {
@@ -331,13 +331,13 @@ impl<'a> Write<'a> {
                 }
                 Some(AttemptEffect::Written(written))
             }
-            // The upstream deduplicates, so its stored rejection is the result of every copy.
+            // The upstream deduplicates, so its stored rejection is the result of every send.
             AttemptOutcome::Failed if is_resend && is_stored => Some(AttemptEffect::Rejected),
             AttemptOutcome::Failed if is_resend && call.route.tool.is_none() => {
-                // The condition that has rejected this copy also rejects the first, if that is still on its way.
+                // The condition that has rejected this send also rejects the first, if that is still on its way.
                 let is_of_condition =
                     matches!(sent.response.as_ref()?.status.as_u16(), 200 | 404 | 405 | 409 | 422);
-                let is_final = have_all_ended || (is_of_condition && check.model.excludes_late_copies(call));
+                let is_final = have_all_ended || (is_of_condition && check.model.excludes_late_sends(call));
                 is_final.then_some(AttemptEffect::Ended)
             }
             AttemptOutcome::Failed => {
@@ -347,7 +347,7 @@ impl<'a> Write<'a> {
                 has_run.then_some(AttemptEffect::Possible)
             }
             AttemptOutcome::NoEffect => check.progress().is_deferred.then_some(AttemptEffect::Deferred),
-            // A stored result leaves the outcome unknown, but shows that no copy is still running.
+            // A stored result leaves the outcome unknown, but shows that no send is still running.
             AttemptOutcome::Unknown => is_stored.then_some(AttemptEffect::Ended),
         }
     }
@@ -414,7 +414,7 @@ impl<'a> Write<'a> {
 
         let first = {
             let progress = check.progress();
-            FirstCopy {
+            FirstSend {
                 pin,
                 previous,
                 age: progress.sent_at.map(|it| it.elapsed()),
@@ -432,8 +432,8 @@ impl<'a> Write<'a> {
                     return Ok(Landing::Arrived);
                 }
 
-                // The only copy has arrived, so none is still on its way.
-                check.progress().ended_copies = 1;
+                // The only send has arrived, so none is still on its way.
+                check.progress().ended_sends = 1;
                 Ok(Landing::Open)
             }
             Ok(Landing::Open) => {

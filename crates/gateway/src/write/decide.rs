@@ -134,7 +134,7 @@ impl Resends {
     /// Returns the pause before the next resend, or `None` to stop. `is_safe` is the cluster's permission to resend.
     pub(super) fn next_pause(&mut self, is_safe: bool) -> Option<Duration> {
         if !is_safe {
-            debug!("the write is not resent: another copy is not known to be safe");
+            debug!("the write is not resent: another send is not known to be safe");
             return None;
         }
         if self.informative.as_ref().is_some_and(|response| response.forbids_resend) {

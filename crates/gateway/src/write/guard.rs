@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tracing::{debug, warn};
 
-/// Rows can appear between two copies, so one extension of the lease is not always enough.
+/// Rows can appear between two sends, so one extension of the lease is not always enough.
 const MAX_EXTENSIONS: u32 = 3;
 /// The cluster accepts no more in one demand.
 const MAX_SCOPES: usize = 64;
@@ -108,9 +108,9 @@ impl Session {
 }
 
 impl Write<'_> {
-    /// Returns whether a copy that policy holds may be sent without its approval.
+    /// Returns whether a write that policy holds may be sent without its approval.
     ///
-    /// Only a guard stops such a copy, and the configuration may be outdated. So if no guard answers a lookup for this
+    /// Only a guard stops such a send, and the configuration may be outdated. So if no guard answers a lookup for this
     /// method and path, the approval is requested without its answer.
     pub(super) async fn confirm_guard(&self, attempt: &Attempt, lookup_grant: Option<&str>) -> bool {
         let Some(((session, http), grant)) = self.session.zip(self.backend.as_http()).zip(lookup_grant)

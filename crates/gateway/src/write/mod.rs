@@ -139,7 +139,7 @@ impl Write<'_> {
 
         let is_held = result.as_ref().is_err_and(|problem| problem.error == ErrorCode::ApprovalPending);
         let mut response = result.unwrap_or_else(|problem| response::problem(&advise(problem)));
-        // The advice on an unknown outcome counts for more than a guard's rejection of one copy.
+        // The advice on an unknown outcome counts for more than a guard's rejection of one send.
         if !response.headers().contains_key(crate::syntax::exec::ADVICE)
             && let Some(advice) = session.advice().filter(|_| is_held).or_else(|| session.rejection())
         {

@@ -28,7 +28,7 @@ pub(super) struct Recording {
     is_stored: bool,
     /// The digest of the state on which an undo has planned its write.
     expected: Option<u64>,
-    /// The states before the first copy, if this request sent it.
+    /// The states before the first send, if this request sent it.
     before: Mutex<Vec<Option<Snapshot>>>,
 }
 

@@ -22,7 +22,7 @@ fn succeeded(status: &GatewayStatus) -> Option<&Operation> {
 fn record_resend(resends: &mut Resends, sent: Sent) {
     let first = resends.first.clone();
     resends.record(sent.response);
-    // The rejection of a resend says nothing about the first copy.
+    // The rejection of a resend says nothing about the first send.
     if matches!(sent.outcome, AttemptOutcome::Failed | AttemptOutcome::NoEffect) {
         resends.first = first;
     }
@@ -54,7 +54,7 @@ impl Write<'_> {
                 sleep(pause).await;
             }
 
-            // This also follows the last copy, which may have been rejected because the first had just landed.
+            // This also follows the last send, which may have been rejected because the first had just landed.
             match self.landing(&status).await {
                 Ok(Landing::Open | Landing::Arrived) => {}
                 Ok(Landing::Landed(response)) => proof = Some(response),
@@ -68,7 +68,7 @@ impl Write<'_> {
                 break;
             }
 
-            debug!("resending the write: its outcome is unknown, and another copy is safe");
+            debug!("resending the write: its outcome is unknown, and another send is safe");
             let (sent, after) = match self.start(operation, status.starts).await {
                 Ok(Begun::Started(started)) => self.send(started).await,
                 Ok(Begun::Found(found)) => {
@@ -83,7 +83,7 @@ impl Write<'_> {
                 }
             };
 
-            // A resend without an effect says nothing about the first copy, unless the guard rejects that too.
+            // A resend without an effect says nothing about the first send, unless the guard rejects that too.
             let is_demand_met = self.session.is_some_and(super::Session::has_met_demand);
             if (sent.outcome != AttemptOutcome::NoEffect || is_demand_met)
                 && is_settled(sent.outcome, after.operation.as_ref().map(|it| it.state))

@@ -1,4 +1,4 @@
-//! A guard's rejection of one copy: whether it holds for the earlier copies, and which advice the client gets.
+//! A guard's rejection of one send: whether it holds for the earlier sends, and which advice the client gets.
 use super::Write;
 use crate::{
     response::Buffered,
@@ -15,9 +15,9 @@ use ringfence_protocol::{
 use serde_json::Value;
 use tracing::debug;
 
-/// The finding about the copies before a rejected one.
+/// The finding about the sends before a rejected one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum EarlierCopies {
+enum EarlierSends {
     /// None has had another outcome, or can still have one.
     Excluded,
     /// A further resend can get the response of one, or one to its lookup.
@@ -27,7 +27,7 @@ enum EarlierCopies {
 }
 
 impl Write<'_> {
-    /// Acts on a guard's rejection before it is reported. Returns whether a lookup has shown that it holds for every copy.
+    /// Acts on a guard's rejection before it is reported. Returns whether a lookup has shown that it holds for every send.
     pub(super) async fn take_rejection(
         &self,
         sent: &mut Sent,
@@ -35,12 +35,12 @@ impl Write<'_> {
         attempt: &Attempt,
         status: &GatewayStatus,
     ) -> bool {
-        let earlier = self.fence_earlier_copies(sent, attempt, status).await;
+        let earlier = self.fence_earlier_sends(sent, attempt, status).await;
         self.take_demand(sent, operation, attempt.is_approved);
 
-        if earlier == EarlierCopies::Open {
+        if earlier == EarlierSends::Open {
             debug!(
-                "the rejection settles nothing: the lookup has got no response, or has found an earlier copy"
+                "the rejection settles nothing: the lookup has got no response, or has found an earlier send"
             );
             sent.outcome = AttemptOutcome::NoEffect;
         } else if sent.outcome == AttemptOutcome::Failed
@@ -49,27 +49,27 @@ impl Write<'_> {
             self.explain_outdated_draft(response, operation, &status.drafted_resources);
             session.note_guard_response(self.context.call, response);
         }
-        earlier == EarlierCopies::Excluded
+        earlier == EarlierSends::Excluded
     }
 
     /// This follows the rejection of a resend. Before the resend, it could stop a running handler between two commits.
-    async fn fence_earlier_copies(
+    async fn fence_earlier_sends(
         &self,
         sent: &Sent,
         attempt: &Attempt,
         status: &GatewayStatus,
-    ) -> EarlierCopies {
+    ) -> EarlierSends {
         let has_earlier = status.guard.as_ref().is_some_and(|terms| terms.attempts.len() > 1);
         let grant = status.lookup_grant.as_deref().filter(|_| has_earlier);
-        let Some((http, grant)) = self.backend.as_http().zip(grant) else { return EarlierCopies::Unfenced };
+        let Some((http, grant)) = self.backend.as_http().zip(grant) else { return EarlierSends::Unfenced };
 
-        // A guard that has stored the rejection gives it to every copy.
+        // A guard that has stored the rejection gives it to every send.
         let code = sent.response.as_ref().map(|response| response.status.as_u16());
         let is_same = |record: &LookupRecord| record.state == OperationState::Failed && record.status == code;
         match http.ask_guard(self.context, attempt, grant).await {
-            Some(found) if !found.fenced => EarlierCopies::Unfenced,
-            Some(found) if found.records.values().all(is_same) => EarlierCopies::Excluded,
-            Some(_) | None => EarlierCopies::Open,
+            Some(found) if !found.fenced => EarlierSends::Unfenced,
+            Some(found) if found.records.values().all(is_same) => EarlierSends::Excluded,
+            Some(_) | None => EarlierSends::Open,
         }
     }
 

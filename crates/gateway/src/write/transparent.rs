@@ -37,7 +37,7 @@ use tracing::debug;
 const POLL: Duration = Duration::from_secs(2);
 /// A request that is older than this is not sent once its client has left, because the client may have retried it.
 const PROMPT: Duration = Duration::from_millis(100);
-/// The interval at which a write renews its queue position during a long inspection.
+/// The interval at which a write refreshes its queue position during a long inspection.
 const KEEPALIVE: Duration = Duration::from_secs(4);
 /// A write that has no lease yet must inspect again whenever another write comes between.
 const MAX_INSPECTIONS: u32 = 16;
@@ -304,7 +304,7 @@ impl Write<'_> {
                     Err(_) if session.is_abandoned() => {
                         return self.withdraw(session, unavailable(DISCONNECTED)).await;
                     }
-                    // The next step renews the queue position, and then the same inspection continues.
+                    // The next step refreshes the queue position, and then the same inspection continues.
                     Err(_) => inspecting = Some(inspect),
                 }
                 continue;

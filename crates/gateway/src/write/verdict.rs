@@ -29,14 +29,14 @@ fn pass_reason(write: &GatewayWrite, status: &GatewayStatus) -> &'static str {
         return "the client's own condition protects it";
     }
 
-    // A first copy gets its pin from the inspection in its own step, so any other pin is that of an earlier copy.
+    // A first send gets its pin from the inspection in its own step, so any other pin is that of an earlier send.
     let is_pinned = matches!(status.check, Some(CheckStatus::Started { pin: Some(_), .. }));
     let supplies_pin = write.inspection.as_ref().is_some_and(|inspection| inspection.pin.is_some());
     if is_pinned && !supplies_pin {
-        return "it is a resend bound to the first copy's pin";
+        return "it is a resend bound to the first send's pin";
     }
 
-    // The cluster records its findings only for the first copy, so a resend repeats that copy's warning.
+    // The cluster records its findings only for the first send, so a resend repeats that send's warning.
     let findings = status.operation.as_ref().and_then(|operation| operation.check.as_deref());
     if findings.is_some_and(|findings| findings.unseen_change.is_some()) {
         return "it overwrites an unseen change, because `unseen_changes` is set to warn";

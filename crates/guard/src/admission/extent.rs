@@ -35,7 +35,7 @@ fn check_whole_scope(grant: &GrantPayload, scope: &Scope, action: &Action) -> Re
     let entry = grant.base.scopes.iter().find(|entry| entry.s.contains(scope));
     let entry = entry.ok_or_else(|| Reason::CoveredScopeMissing { scope: scope.clone() })?;
 
-    // In a grant that does not mark denials, a need for approval may be one.
+    // In a grant that does not flag denials, a need for approval may be one.
     let may_be_denied =
         grant.denies_within(scope, action) || (!grant.denials && grant.needs_approval_within(scope, action));
     if may_be_denied || !entry.m.may_write() || !entry.a.allows(action) {

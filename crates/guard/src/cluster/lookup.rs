@@ -23,7 +23,7 @@ use std::{
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Guard {
-    /// Lets `GuardLayer` answer the lookups of strict jobs from `store`, which must be the store of all its writes.
+    /// Lets `GuardLayer` answer the lookups of jobs from `store`, which must be the store of all its writes.
     /// [`Guard::connect`] does this itself.
     #[must_use]
     pub fn with_lookups(self, store: impl SharedStore) -> Self {
@@ -98,7 +98,7 @@ impl Guard {
 
     /// Raises the high-water marks for a grant in the store of the lookups.
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-    pub(crate) async fn raise_marks(&self, grant: VerifiedGrant) {
+    pub(crate) async fn raise_fences(&self, grant: VerifiedGrant) {
         let Some(lookups) = &self.lookups else { return };
         let task = StoreTask { guard: self.clone(), work: Work::Observe(grant) };
         let result = tokio::time::timeout(TIMEOUT, (lookups.run)(task)).await;
@@ -189,7 +189,7 @@ impl PendingLookup {
         transaction: &mut S,
         keys: Vec<String>,
     ) -> Result<LookupResult, GuardError<S::Error>> {
-        // Raising the marks waits for an earlier holder's open write, and rejects its later ones. Optimistic holders do not
+        // Raising the high-water marks waits for an earlier holder's open write, and rejects its later ones. Optimistic holders do not
         // exclude each other, so that takes an exclusive scope.
         let claims = self.grant.claims();
         transaction.observe(claims).await?;

@@ -51,7 +51,7 @@ async fn send_together(
     ended: &mut EndedMessages,
 ) -> Result<(), Error> {
     let bodies: Vec<_> = batch.iter().map(|(_, body)| body).collect();
-    let call = Call::renewal("/v1/audit/batch", &json!({"receipts": bodies}));
+    let call = Call::idempotent_post("/v1/audit/batch", &json!({"receipts": bodies}));
     let AuditBatchResult { rejected } = client.ask(call).await?.body;
 
     for (index, (number, _)) in batch.iter().enumerate() {
@@ -65,7 +65,7 @@ async fn send_together(
 
 async fn send_each(client: &Client, batch: &[(u64, Value)], ended: &mut EndedMessages) -> Result<(), Error> {
     for (number, body) in batch {
-        match client.send(Call::renewal("/v1/audit", body)).await {
+        match client.send(Call::idempotent_post("/v1/audit", body)).await {
             Ok(_) => ended.delivered.push(*number),
             Err(Error::Refused { problem, .. }) if matches!(problem.status, 400 | 413 | 422) => {
                 set_aside(ended, *number, &problem.detail);

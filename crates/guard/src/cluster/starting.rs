@@ -12,11 +12,11 @@ use tokio::{
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for which a request waits for the first attempt to connect.
-const FIRST_ATTEMPT_WAIT: Duration = Duration::from_secs(4);
+const FIRST_TRY_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone)]
 enum Progress {
-    FirstAttempt,
+    FirstTry,
     Retrying,
     Connected(Guard),
 }
@@ -44,7 +44,7 @@ impl Guard {
         tenant: Tenant,
         store: impl SharedStore + Clone,
     ) -> StartingGuard {
-        let ((sender, progress), mut task) = (watch::channel(Progress::FirstAttempt), JoinSet::new());
+        let ((sender, progress), mut task) = (watch::channel(Progress::FirstTry), JoinSet::new());
         let starting_tenant = tenant.clone();
         task.spawn(async move {
             let mut guard = loop {
@@ -75,9 +75,7 @@ impl StartingGuard {
     /// Like [`Self::get`], after waiting for up to 4 s if the first attempt to connect is still in progress.
     pub async fn after_first_attempt(&self) -> Option<Guard> {
         let mut progress = self.progress.clone();
-        drop(
-            timeout(FIRST_ATTEMPT_WAIT, progress.wait_for(|it| !matches!(it, Progress::FirstAttempt))).await,
-        );
+        drop(timeout(FIRST_TRY_WAIT, progress.wait_for(|it| !matches!(it, Progress::FirstTry))).await);
         self.get()
     }
 }

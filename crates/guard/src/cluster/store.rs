@@ -114,7 +114,7 @@ impl SharedStore for Arc<std::sync::Mutex<crate::SledStore>> {
         locked(self, move |store| {
             let messages = crate::transaction::poll_once(task.run(store.begin()?))?;
             if matches!(task.work, Work::FinishSnapshot(_)) {
-                store.mark_reseeded(&task.guard);
+                store.note_reseeded(&task.guard);
             }
             Ok(messages)
         })

@@ -1,6 +1,6 @@
 //! Applies the fence stream to the high-water marks, so that stale holders are rejected even before a newer
 //! holder writes.
-use super::high_water_marks::{HighWaterMarks, LeaseTombstone, ModeMarks};
+use super::high_water_marks::{HighWaterMarks, LeaseTombstone, ModeFences};
 use crate::realm::Realm;
 use ringfence_protocol::{Fence, Mode, api::FenceEvent};
 
@@ -9,16 +9,16 @@ const ENDED_LEASE_RETENTION_MS: u64 = 2 * 3_600_000;
 
 /// Applies fence events. Idempotent and independent of order.
 pub(crate) fn learn<M: HighWaterMarks + ?Sized>(
-    marks: &mut M,
+    store: &mut M,
     realm: &Realm,
     events: &[FenceEvent],
     now_unix_ms: u64,
 ) -> Result<(), M::Error> {
-    marks.evict_lease_ends(now_unix_ms)?;
+    store.evict_lease_ends(now_unix_ms)?;
     for event in events {
-        raise(marks, realm, event)?;
+        raise(store, realm, event)?;
         if let Some(end) = end_by_id(event, now_unix_ms) {
-            marks.record_lease_end(realm.cluster, event.lease, &end)?;
+            store.record_lease_end(realm.cluster, event.lease, &end)?;
         }
     }
     Ok(())
@@ -29,14 +29,14 @@ pub(crate) fn learn<M: HighWaterMarks + ?Sized>(
 /// The end fence never rejects a live holder: any lease that overlaps an exclusive scope was granted after
 /// that end, with a greater fence. In other modes, it would wrongly reject concurrent holders.
 fn raise<M: HighWaterMarks + ?Sized>(
-    marks: &mut M,
+    store: &mut M,
     realm: &Realm,
     event: &FenceEvent,
 ) -> Result<(), M::Error> {
     for scope in &event.scopes {
         let end = unclean_end(event).filter(|_| scope.m == Mode::Exclusive);
         let greatest = end.map_or(event.fence, |end| end.max(event.fence));
-        marks.raise(realm, &scope.s, &ModeMarks::of(scope.m, greatest))?;
+        store.raise(realm, &scope.s, &ModeFences::of(scope.m, greatest))?;
     }
     Ok(())
 }
@@ -46,8 +46,8 @@ fn raise<M: HighWaterMarks + ?Sized>(
 fn end_by_id(event: &FenceEvent, now_unix_ms: u64) -> Option<LeaseTombstone> {
     let fence = unclean_end(event)?;
     let until_unix_ms = now_unix_ms.saturating_add(ENDED_LEASE_RETENTION_MS);
-    let by_mark = event.scopes.iter().any(|scope| scope.m == Mode::Exclusive);
-    (!by_mark).then_some(LeaseTombstone { fence, until_unix_ms })
+    let by_scope = event.scopes.iter().any(|scope| scope.m == Mode::Exclusive);
+    (!by_scope).then_some(LeaseTombstone { fence, until_unix_ms })
 }
 
 pub(crate) fn unclean_end(event: &FenceEvent) -> Option<Fence> {

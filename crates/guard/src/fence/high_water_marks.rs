@@ -1,7 +1,7 @@
 //! High-water marks: the greatest fence that a store has seen per cluster, tenant, scope and mode.
 //!
-//! Marks never decrease. They are stored at exactly the scopes named in grants and never propagated, so a
-//! mark cannot cover more than was granted. Overlapping scopes are looked up when a grant is checked.
+//! High-water marks never decrease. They are stored at exactly the scopes named in grants and never propagated, so a
+//! fence cannot cover more than was granted. Overlapping scopes are looked up when a grant is checked.
 use crate::realm::Realm;
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Mode, Scope,
@@ -11,7 +11,7 @@ use ringfence_protocol::{
 
 /// The high-water mark for each mode, of one scope or combined over several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ModeMarks {
+pub struct ModeFences {
     /// The greatest fence seen in `exclusive` mode, if any.
     pub exclusive: Option<Fence>,
     /// The greatest fence seen in `shared` mode, if any.
@@ -20,18 +20,18 @@ pub struct ModeMarks {
     pub optimistic: Option<Fence>,
 }
 
-impl ModeMarks {
-    /// Creates marks with one mode set. IDs are unordered and cannot be used as fences:
+impl ModeFences {
+    /// Creates high-water marks with one mode set. IDs are unordered and cannot be used as fences:
     ///
     /// ```compile_fail,E0308
-    /// use ringfence_guard::{ModeMarks, protocol::{LeaseId, Mode}};
-    /// let _ = ModeMarks::of(Mode::Exclusive, LeaseId::from_bits(1));
+    /// use ringfence_guard::{ModeFences, protocol::{LeaseId, Mode}};
+    /// let _ = ModeFences::of(Mode::Exclusive, LeaseId::from_bits(1));
     /// ```
     #[must_use]
     pub fn of(mode: Mode, fence: Fence) -> Self {
-        let mut marks = Self::default();
-        *marks.slot(mode) = Some(fence);
-        marks
+        let mut fences = Self::default();
+        *fences.slot(mode) = Some(fence);
+        fences
     }
 
     /// Returns the high-water mark for a mode.
@@ -44,7 +44,7 @@ impl ModeMarks {
         }
     }
 
-    /// Sets each mark to the maximum of itself and the corresponding mark in `other`.
+    /// Sets each fence to the maximum of itself and the corresponding fence in `other`.
     pub fn raise(&mut self, other: &Self) {
         for mode in Mode::ALL {
             let slot = self.slot(mode);
@@ -60,7 +60,7 @@ impl ModeMarks {
         }
     }
 
-    /// Returns the greatest mark among the modes that conflict with `mode`.
+    /// Returns the greatest fence among the modes that conflict with `mode`.
     #[must_use]
     pub fn greatest_against(&self, mode: Mode) -> Option<(Fence, Mode)> {
         Mode::ALL
@@ -97,23 +97,23 @@ pub(crate) trait HighWaterMarks {
     /// The store's error type.
     type Error;
 
-    /// Raises the marks at exactly this scope, keeping any that are greater.
+    /// Raises the high-water marks at exactly this scope, keeping any that are greater.
     ///
     /// # Errors
     /// Fails if the store fails.
-    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> Result<(), Self::Error>;
+    fn raise(&mut self, realm: &Realm, scope: &Scope, fences: &ModeFences) -> Result<(), Self::Error>;
 
-    /// Returns the marks at exactly this scope.
+    /// Returns the high-water marks at exactly this scope.
     ///
     /// # Errors
     /// Fails if the store fails.
-    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, Self::Error>;
+    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences, Self::Error>;
 
-    /// Returns the greatest marks among scopes that start with `prefix`, compared bytewise.
+    /// Returns the greatest high-water marks among scopes that start with `prefix`, compared bytewise.
     ///
     /// # Errors
     /// Fails if the store fails.
-    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeMarks, Self::Error>;
+    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeFences, Self::Error>;
 
     /// Returns the cluster's latest incarnation, or `None` if none of its grants has been seen.
     ///
@@ -171,85 +171,85 @@ pub struct FenceState {
     /// The cluster's latest known incarnation.
     pub known: KnownIncarnation,
     /// One entry per scope of the grant.
-    pub entries: Vec<ScopeMarks>,
+    pub entries: Vec<ScopeFences>,
     /// The fence issued when the grant's lease ended, if recorded separately from the high-water marks.
     pub end: Option<Fence>,
 }
 
 /// The greatest high-water marks that overlap one entry of a grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScopeMarks {
+pub struct ScopeFences {
     /// The entry's scope.
     pub scope: Scope,
     /// The entry's mode.
     pub mode: Mode,
-    /// The greatest overlapping mark for each mode.
-    pub marks: ModeMarks,
+    /// The greatest overlapping high-water mark for each mode.
+    pub fences: ModeFences,
 }
 
-/// Raises the high-water marks for all scopes of a grant, then reads the overlapping marks.
+/// Raises the high-water marks for all scopes of a grant, then reads the overlapping ones.
 ///
-/// Raising first cannot reject the grant itself, since only greater marks do. It ensures that the grant
+/// Raising first cannot reject the grant itself, since only greater fences do. It ensures that the grant
 /// fences off older ones even if this request fails.
 pub(crate) fn observe_grant<M: HighWaterMarks + ?Sized>(
-    marks: &mut M,
+    store: &mut M,
     grant: &GrantClaims,
 ) -> Result<FenceState, M::Error> {
     let realm = Realm { cluster: grant.iss, tenant: grant.tenant.clone() };
-    let known = advance_incarnation(marks, grant)?;
-    for GrantScope { s, m, .. } in grant.scopes.iter().filter(|entry| !is_scope_of_copy(entry)) {
-        marks.raise(&realm, s, &ModeMarks::of(*m, grant.fence))?;
+    let known = advance_incarnation(store, grant)?;
+    for GrantScope { s, m, .. } in grant.scopes.iter().filter(|entry| !is_scope_of_send(entry)) {
+        store.raise(&realm, s, &ModeFences::of(*m, grant.fence))?;
     }
     let mut entries = Vec::with_capacity(grant.scopes.len());
     for GrantScope { s, m, .. } in &grant.scopes {
-        entries.push(ScopeMarks { scope: s.clone(), mode: *m, marks: overlapping(marks, &realm, s)? });
+        entries.push(ScopeFences { scope: s.clone(), mode: *m, fences: overlapping(store, &realm, s)? });
     }
-    Ok(FenceState { known, entries, end: end_of(marks, grant)? })
+    Ok(FenceState { known, entries, end: end_of(store, grant)? })
 }
 
-/// Whether an entry stands for one copy of a gateway's write. Only a lookup with a higher fence shares its
-/// scope, so its mark would reject nothing, and would take space for every write.
-fn is_scope_of_copy(entry: &GrantScope) -> bool {
+/// Whether an entry stands for one send of a gateway's write. Only a lookup with a higher fence shares its
+/// scope, so its high-water mark would reject nothing, and would take space for every write.
+fn is_scope_of_send(entry: &GrantScope) -> bool {
     entry.m == Mode::Optimistic && entry.s.as_str().starts_with("ringfence-job/op_")
 }
 
 /// Looks up the end of a lease by ID. Unnecessary with an exclusive scope, whose high-water mark records the
 /// end.
-fn end_of<M: HighWaterMarks + ?Sized>(marks: &mut M, grant: &GrantClaims) -> Result<Option<Fence>, M::Error> {
+fn end_of<M: HighWaterMarks + ?Sized>(store: &mut M, grant: &GrantClaims) -> Result<Option<Fence>, M::Error> {
     if grant.scopes.iter().any(|entry| entry.m == Mode::Exclusive) {
         return Ok(None);
     }
-    marks.end_of(grant.iss, grant.lease)
+    store.end_of(grant.iss, grant.lease)
 }
 
 /// Advances to the grant's incarnation if it is newer, and returns the latest incarnation.
 fn advance_incarnation<M: HighWaterMarks + ?Sized>(
-    marks: &mut M,
+    store: &mut M,
     grant: &GrantClaims,
 ) -> Result<KnownIncarnation, M::Error> {
-    match marks.latest_incarnation(grant.iss)? {
+    match store.latest_incarnation(grant.iss)? {
         Some(known) if known.incarnation == grant.inc || known.witness > grant.fence => Ok(known),
         Some(_) | None => {
             let known = KnownIncarnation::of(grant);
-            marks.set_incarnation(grant.iss, &known)?;
+            store.set_incarnation(grant.iss, &known)?;
             Ok(known)
         }
     }
 }
 
-/// Returns the greatest marks at the scope, at every enclosing `/**` scope and, for a subtree, at its root
+/// Returns the greatest high-water marks at the scope, at every enclosing `/**` scope and, for a subtree, at its root
 /// and descendants.
 fn overlapping<M: HighWaterMarks + ?Sized>(
-    marks: &mut M,
+    store: &mut M,
     realm: &Realm,
     scope: &Scope,
-) -> Result<ModeMarks, M::Error> {
-    let mut greatest = marks.at(realm, scope.resource())?;
+) -> Result<ModeFences, M::Error> {
+    let mut greatest = store.at(realm, scope.resource())?;
     if scope.is_subtree() {
-        greatest.raise(&marks.under(realm, &format!("{}/", scope.resource()))?);
+        greatest.raise(&store.under(realm, &format!("{}/", scope.resource()))?);
     }
     for above in scope.covering_subtrees() {
-        greatest.raise(&marks.at(realm, &above)?);
+        greatest.raise(&store.at(realm, &above)?);
     }
     Ok(greatest)
 }
@@ -263,20 +263,20 @@ mod tests {
     }
 
     #[test]
-    fn marks_rise_independently_and_never_decrease() {
-        let mut marks = ModeMarks { exclusive: fence(5), shared: fence(7), optimistic: None };
-        marks.raise(&ModeMarks { exclusive: fence(6), shared: fence(3), optimistic: fence(1) });
-        assert_eq!((marks.exclusive, marks.shared, marks.optimistic), (fence(6), fence(7), fence(1)));
+    fn fences_rise_independently_and_never_decrease() {
+        let mut fences = ModeFences { exclusive: fence(5), shared: fence(7), optimistic: None };
+        fences.raise(&ModeFences { exclusive: fence(6), shared: fence(3), optimistic: fence(1) });
+        assert_eq!((fences.exclusive, fences.shared, fences.optimistic), (fence(6), fence(7), fence(1)));
     }
 
     #[test]
     fn only_conflicting_modes_are_compared() {
-        let marks = ModeMarks { exclusive: fence(1), shared: fence(2), optimistic: fence(3) };
-        let against = |mode| marks.greatest_against(mode).unwrap();
+        let fences = ModeFences { exclusive: fence(1), shared: fence(2), optimistic: fence(3) };
+        let against = |mode| fences.greatest_against(mode).unwrap();
         assert_eq!(against(Mode::Exclusive), (Fence::new(3).unwrap(), Mode::Optimistic));
         assert_eq!(against(Mode::Shared), (Fence::new(3).unwrap(), Mode::Optimistic));
         assert_eq!(against(Mode::Optimistic), (Fence::new(2).unwrap(), Mode::Shared));
-        let alone = ModeMarks::of(Mode::Shared, Fence::new(9).unwrap());
+        let alone = ModeFences::of(Mode::Shared, Fence::new(9).unwrap());
         assert_eq!(alone.greatest_against(Mode::Shared), None);
     }
 }

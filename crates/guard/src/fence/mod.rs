@@ -10,7 +10,7 @@ use crate::{
     idempotency::command::Request,
     refusal::{Reason, Refusal, StaleCause},
 };
-use high_water_marks::{FenceState, ScopeMarks};
+use high_water_marks::{FenceState, ScopeFences};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Scope,
     claims::{CoverageError, GrantClaims, GrantScope},
@@ -146,7 +146,7 @@ fn covering_entry<'a>(grant: &'a GrantClaims, request: &Request) -> Result<&'a G
 /// part of it may be acting on stale state.
 fn check_fence(grant: &GrantClaims, seen: &FenceState, written: &GrantScope) -> Result<(), Reason> {
     let counts =
-        |entry: &&ScopeMarks| !planted::has(Bug::GuardChecksWrittenScopeOnly) || entry.scope == written.s;
+        |entry: &&ScopeFences| !planted::has(Bug::GuardChecksWrittenScopeOnly) || entry.scope == written.s;
     let newer = newer_incarnation(grant, seen).or_else(|| {
         let newest = seen.entries.iter().filter(counts).filter_map(|entry| newer_grant(grant, entry));
         newest.chain(ended_lease(grant, seen)).max_by_key(StaleCause::fence)
@@ -165,14 +165,14 @@ fn ended_lease(grant: &GrantClaims, seen: &FenceState) -> Option<StaleCause> {
     seen.end.filter(|end| *end > grant.fence).map(|fence| StaleCause::End { fence })
 }
 
-fn newer_grant(grant: &GrantClaims, entry: &ScopeMarks) -> Option<StaleCause> {
-    let (fence, mode) = entry.marks.greatest_against(entry.mode)?;
+fn newer_grant(grant: &GrantClaims, entry: &ScopeFences) -> Option<StaleCause> {
+    let (fence, mode) = entry.fences.greatest_against(entry.mode)?;
     (fence > grant.fence).then(|| StaleCause::Grant { scope: entry.scope.clone(), mode, fence })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::high_water_marks::{KnownIncarnation, ModeMarks};
+    use super::high_water_marks::{KnownIncarnation, ModeFences};
     use super::*;
     use ringfence_protocol::{
         api::{Actions, Authority},
@@ -206,13 +206,13 @@ mod tests {
         }
     }
 
-    fn seen(a: ModeMarks, b: ModeMarks) -> FenceState {
-        let marks = [a, b];
-        let entries = grant().scopes.into_iter().zip(marks);
+    fn seen(a: ModeFences, b: ModeFences) -> FenceState {
+        let fences = [a, b];
+        let entries = grant().scopes.into_iter().zip(fences);
         FenceState {
             known: KnownIncarnation { incarnation: Incarnation::from_bits(2), witness: fence(1) },
             entries: entries
-                .map(|(entry, marks)| ScopeMarks { scope: entry.s, mode: entry.m, marks })
+                .map(|(entry, fences)| ScopeFences { scope: entry.s, mode: entry.m, fences })
                 .collect(),
             end: None,
         }
@@ -225,18 +225,18 @@ mod tests {
 
     #[test]
     fn accepts_an_equal_high_water_mark_and_rejects_a_greater_one() {
-        let own = ModeMarks::of(Mode::Exclusive, fence(10));
-        let shared = ModeMarks::of(Mode::Shared, fence(99));
+        let own = ModeFences::of(Mode::Exclusive, fence(10));
+        let shared = ModeFences::of(Mode::Shared, fence(99));
         assert!(outcome(&seen(own, shared), "a/1", "update", 0).is_ok());
-        let newer = ModeMarks::of(Mode::Exclusive, fence(11));
+        let newer = ModeFences::of(Mode::Exclusive, fence(11));
         assert!(matches!(outcome(&seen(newer, shared), "a/1", "update", 0), Err(Reason::StaleFence { .. })));
     }
 
     #[test]
     fn newer_grant_on_any_scope_invalidates_the_whole_write_set() {
-        let own = ModeMarks::of(Mode::Exclusive, fence(10));
+        let own = ModeFences::of(Mode::Exclusive, fence(10));
         for mode in [Mode::Exclusive, Mode::Optimistic] {
-            let relied_on = ModeMarks::of(mode, fence(11));
+            let relied_on = ModeFences::of(mode, fence(11));
             let Err(Reason::StaleFence { newer, .. }) = outcome(&seen(own, relied_on), "a/1", "update", 0)
             else {
                 panic!("{mode}");
@@ -247,8 +247,8 @@ mod tests {
 
     #[test]
     fn checks_run_in_the_documented_order() {
-        let stale = seen(ModeMarks::of(Mode::Exclusive, fence(11)), ModeMarks::default());
-        let fresh = seen(ModeMarks::default(), ModeMarks::default());
+        let stale = seen(ModeFences::of(Mode::Exclusive, fence(11)), ModeFences::default());
+        let fresh = seen(ModeFences::default(), ModeFences::default());
         let late = 1_000_000;
         assert_eq!(outcome(&stale, "c/1", "update", late), Err(Reason::OutOfScope));
         assert!(matches!(outcome(&stale, "a/1", "delete", late), Err(Reason::ActionNotPermitted { .. })));
@@ -258,13 +258,13 @@ mod tests {
 
     #[test]
     fn shared_mode_does_not_permit_writes() {
-        let fresh = seen(ModeMarks::default(), ModeMarks::default());
+        let fresh = seen(ModeFences::default(), ModeFences::default());
         assert!(matches!(outcome(&fresh, "b/1", "update", 0), Err(Reason::ActionNotPermitted { .. })));
     }
 
     #[test]
     fn grant_from_an_earlier_incarnation_is_stale_without_a_conflict() {
-        let mut seen = seen(ModeMarks::default(), ModeMarks::default());
+        let mut seen = seen(ModeFences::default(), ModeFences::default());
         seen.known = KnownIncarnation { incarnation: Incarnation::from_bits(9), witness: fence(1 << 40) };
         assert!(matches!(
             outcome(&seen, "a/1", "update", 0),

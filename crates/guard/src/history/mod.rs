@@ -1,5 +1,5 @@
 //! Recovery from a restored store or a recreated cluster.
-use crate::{FenceState, ModeMarks, Realm, fence::high_water_marks::HighWaterMarks};
+use crate::{FenceState, ModeFences, Realm, fence::high_water_marks::HighWaterMarks};
 use ringfence_protocol::{Fence, Mode, Tenant, claims::GrantClaims, id::ClusterId};
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Adds the mark that a reseed has put on every scope.
+    /// Adds the high-water mark that a reseed has put on every scope.
     pub(crate) fn raise(&self, grant: &GrantClaims, seen: &mut FenceState) {
         for (_, _, fence) in self
             .reseeds
@@ -69,7 +69,7 @@ impl History {
         {
             seen.entries
                 .iter_mut()
-                .for_each(|entry| entry.marks.raise(&ModeMarks::of(Mode::Exclusive, *fence)));
+                .for_each(|entry| entry.fences.raise(&ModeFences::of(Mode::Exclusive, *fence)));
         }
     }
 

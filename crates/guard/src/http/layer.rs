@@ -159,7 +159,7 @@ where
 }
 
 impl GuardLayer {
-    /// Marks a response that comes from the store, if a lookup can find its record later.
+    /// Flags a response that comes from the store, if a lookup can find its record later.
     #[cfg(feature = "cluster-no-provider")]
     async fn with_guard_id(&self, mut response: Response) -> Response {
         let is_from_store = response.headers().contains_key(super::response::OUTCOME_HEADER);

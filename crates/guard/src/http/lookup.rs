@@ -1,4 +1,4 @@
-//! Lookups, with which the worker of a strict job learns which of its writes the store has.
+//! Lookups, with which the worker of a job learns which of its writes the store has.
 use super::{
     headers::{GuardHeaders, is_write},
     response::{OUTCOME_HEADER, Rejection},

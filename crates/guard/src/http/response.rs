@@ -172,7 +172,7 @@ pub const OUTCOME_HEADER: &str = "ringfence-outcome";
 /// `same-key; for_ms=86400000`.
 pub const RETRY_HEADER: &str = "ringfence-retry";
 
-/// The first attempt receives the full response. Retries receive the stored part, marked as replayed.
+/// The first request receives the full response. Retries receive the stored part, flagged as replayed.
 impl IntoResponse for Done {
     fn into_response(self) -> Response {
         let Self { outcome, response: reply, .. } = self;

@@ -74,7 +74,7 @@ struct AgentWrite {
 #[derive(Debug, Default)]
 pub(super) struct Sent {
     pub(super) body: Value,
-    /// The body with only those secrets marked that 0.2.0 has recognized, if it has any secret.
+    /// The body with only those secrets flagged that 0.2.0 has recognized, if it has any secret.
     pub(super) earlier_body: Option<Box<Value>>,
     /// The headers that the handler can read, and that could change its effect.
     pub(super) headers: Map<String, Value>,
@@ -302,7 +302,7 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
                 let outcome = buffer(&head, body).await.map_err(Into::into);
                 let done = Box::pin(write.finish(outcome)).await;
                 if done.is_ok() {
-                    crate::postgres::agent_mark::end();
+                    crate::postgres::agent_tag::end();
                 }
                 Ok(done.map_or_else(reject, |done| (head.extensions, done).into_response()))
             }

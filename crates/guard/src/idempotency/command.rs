@@ -50,7 +50,7 @@ pub struct Command {
     pub(crate) is_wrapped: bool,
     business_key: Option<Box<str>>,
     pub(crate) extent: Extent,
-    /// The body of a request to the router, with only those secrets marked that 0.2.0 has recognized.
+    /// The body of a request to the router, with only those secrets flagged that 0.2.0 has recognized.
     pub(crate) earlier_body: Option<Box<Value>>,
 }
 

@@ -76,8 +76,8 @@ impl WriteResponse {
         }
         let headers = self.headers.iter().filter(|(name, _)| name == "cache-control");
         let mut directives = headers.flat_map(|(_, value)| value.split(','));
-        let is_marked = directives.any(|each| each.trim().eq_ignore_ascii_case("no-store"));
-        (is_marked && !ignores_no_store) || has_credential(&self.body)
+        let is_flagged = directives.any(|each| each.trim().eq_ignore_ascii_case("no-store"));
+        (is_flagged && !ignores_no_store) || has_credential(&self.body)
     }
 
     /// Returns a copy with only the headers stored for replay.

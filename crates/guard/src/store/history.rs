@@ -1,6 +1,6 @@
 //! The rules of `schema/fence/history.sql`, for in-process stores.
 use crate::{
-    GuardError, ModeMarks, Realm, Record, Version,
+    GuardError, ModeFences, Realm, Record, Version,
     admission::records::Records,
     fence::high_water_marks::{HighWaterMarks, observe_grant},
     history::{ClusterDecision, EVERYTHING, Reseeded, UndecidedCluster},
@@ -58,7 +58,7 @@ where
     observe_grant(rows, grant)?;
     rows.bind_fence(grant)?;
     for scope in scopes {
-        rows.raise(&realm, scope, &ModeMarks::of(Mode::Exclusive, grant.fence))?;
+        rows.raise(&realm, scope, &ModeFences::of(Mode::Exclusive, grant.fence))?;
     }
     rows.set_history(&history).map(|()| report)
 }

@@ -10,7 +10,7 @@ use crate::{
     fence::{
         bindings,
         events::learn,
-        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, observe_grant},
+        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeFences, observe_grant},
     },
     history::{ClusterDecision, History, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId, StoredResponse, command::Request},
@@ -47,7 +47,7 @@ pub struct MemoryTransaction<'s, D> {
 #[derive(Debug, Clone, Default)]
 struct Rows {
     history: History,
-    realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeMarks>>,
+    realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeFences>>,
     incarnations: BTreeMap<ClusterId, KnownIncarnation>,
     withdrawals: BTreeMap<(ClusterId, ApprovalId), u64>,
     fence_holders: BTreeMap<Realm, BTreeMap<Fence, LeaseId>>,
@@ -159,7 +159,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         local::decide_cluster(&mut self.working.rows, realm, other, decision)
     }
 
-    async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<!>> {
+    async fn fences_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences, GuardError<!>> {
         self.working.rows.at(realm, scope).map_err(GuardError::Store)
     }
 
@@ -225,7 +225,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
 }
 
 impl Rows {
-    fn of(&self, realm: &Realm) -> Option<&BTreeMap<Box<str>, ModeMarks>> {
+    fn of(&self, realm: &Realm) -> Option<&BTreeMap<Box<str>, ModeFences>> {
         self.realms.get(realm)
     }
 }
@@ -233,23 +233,23 @@ impl Rows {
 impl HighWaterMarks for Rows {
     type Error = !;
 
-    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> Result<(), !> {
+    fn raise(&mut self, realm: &Realm, scope: &Scope, fences: &ModeFences) -> Result<(), !> {
         let scopes = self.realms.entry(realm.clone()).or_default();
-        scopes.entry(scope.as_str().into()).or_default().raise(marks);
+        scopes.entry(scope.as_str().into()).or_default().raise(fences);
         Ok(())
     }
 
-    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, !> {
-        let marks = self.of(realm).and_then(|scopes| scopes.get(scope));
-        Ok(marks.copied().unwrap_or_default())
+    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences, !> {
+        let fences = self.of(realm).and_then(|scopes| scopes.get(scope));
+        Ok(fences.copied().unwrap_or_default())
     }
 
-    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeMarks, !> {
-        let mut greatest = ModeMarks::default();
+    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeFences, !> {
+        let mut greatest = ModeFences::default();
         if let Some(scopes) = self.of(realm) {
             let from_prefix = scopes.range::<str, _>((Included(prefix), Unbounded));
-            for (_, marks) in from_prefix.take_while(|(scope, _)| scope.starts_with(prefix)) {
-                greatest.raise(marks);
+            for (_, fences) in from_prefix.take_while(|(scope, _)| scope.starts_with(prefix)) {
+                greatest.raise(fences);
             }
         }
         Ok(greatest)

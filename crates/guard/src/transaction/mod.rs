@@ -5,7 +5,7 @@ use crate::{
     admission::{Admission, Verdict},
     effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, RECEIPTS, UNSIGNED_RECEIPTS},
     error::GuardError,
-    fence::high_water_marks::ModeMarks,
+    fence::high_water_marks::ModeFences,
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
     precondition::etag::Version,
@@ -191,7 +191,7 @@ pub trait Transaction: Sized + Send {
     }
 
     /// Rejects the grants before `grant` on `scopes`, or everywhere if there are none, and raises the version floor. The
-    /// default needs scopes, and only raises their marks.
+    /// default needs scopes, and only raises their high-water marks.
     fn reseed(
         &mut self,
         grant: &GrantClaims,
@@ -202,10 +202,10 @@ pub trait Transaction: Sized + Send {
                 return Err(unsupported("reseed"));
             }
             let (realm, fence) = (Realm { cluster: grant.iss, tenant: grant.tenant.clone() }, grant.fence);
-            let marked =
+            let entries =
                 scopes.iter().map(|scope| FenceScope { s: scope.clone(), m: Mode::Exclusive }).collect();
             let event =
-                FenceEvent { lease: grant.lease, fence, scopes: marked, ended: None, end_fence: None };
+                FenceEvent { lease: grant.lease, fence, scopes: entries, ended: None, end_fence: None };
             self.observe(grant).await?;
             self.learn(&realm, &[event], grant.iat.saturating_mul(1000)).await?;
             let scopes = scopes.iter().map(Scope::to_string).collect();
@@ -234,11 +234,11 @@ pub trait Transaction: Sized + Send {
     }
 
     /// Returns the high-water marks at exactly this scope.
-    fn marks_at(
+    fn fences_at(
         &mut self,
         realm: &Realm,
         scope: &str,
-    ) -> impl Future<Output = Result<ModeMarks, GuardError<Self::Error>>> + Send;
+    ) -> impl Future<Output = Result<ModeFences, GuardError<Self::Error>>> + Send;
 
     /// Returns the record for an idempotency key.
     fn record(

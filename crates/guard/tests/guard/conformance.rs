@@ -4,8 +4,8 @@ use crate::{
     server,
 };
 use ringfence_guard::{
-    Admitted, Attempt, Command, Done, Expiry, Guard, GuardError, Keys, MemoryStore, ModeMarks, Preconditions,
-    Realm, Reason, Transaction, VerifiedGrant, Verifier, Version, Write, WriteResponse,
+    Admitted, Attempt, Command, Done, Expiry, Guard, GuardError, Keys, MemoryStore, ModeFences,
+    Preconditions, Realm, Reason, Transaction, VerifiedGrant, Verifier, Version, Write, WriteResponse,
     clock::ManualClock,
     postgres,
     protocol::{ErrorCode, Fence, Mode, Problem, id::Incarnation, idempotency::IdempotencyKey},
@@ -234,14 +234,14 @@ impl<S: Bench> Stage<S> {
         wait(async { self.guard.observe_in(self.store.begin().await, grant).await }).unwrap();
     }
 
-    pub(crate) fn marks(&mut self, scope: &str) -> ModeMarks {
+    pub(crate) fn fences(&mut self, scope: &str) -> ModeFences {
         let realm = Realm { cluster: self.cluster.id, tenant: "default".parse().unwrap() };
-        marks_at(&mut self.store, &realm, scope)
+        fences_at(&mut self.store, &realm, scope)
     }
 }
 
-pub(crate) fn marks_at<S: Bench>(store: &mut S, realm: &Realm, scope: &str) -> ModeMarks {
-    wait(async { store.begin().await.marks_at(realm, scope).await }).unwrap()
+pub(crate) fn fences_at<S: Bench>(store: &mut S, realm: &Realm, scope: &str) -> ModeFences {
+    wait(async { store.begin().await.fences_at(realm, scope).await }).unwrap()
 }
 
 fn fence(number: u64) -> Option<Fence> {
@@ -284,7 +284,7 @@ on_every_store!(
     compatible_modes_do_not_fence_each_other,
     lexicographic_neighbours_are_not_descendants,
     read_observes_a_newer_grant,
-    copy_of_a_gateway_write_leaves_no_mark_and_is_fenced_out_by_a_lookup,
+    send_of_a_gateway_write_leaves_no_fence_and_is_fenced_out_by_a_lookup,
     rejected_request_still_raises_high_water_marks,
     restored_store_rejects_grants_issued_before_seeding,
     failed_write_persists_only_its_high_water_marks,
@@ -305,8 +305,8 @@ fn one_grant_permits_multiple_writes<S: Bench>() {
         assert_eq!(stage.write(&grant, "a/b", value), Ok(()));
         assert_eq!(stage.store.value(), value);
     }
-    assert_eq!(stage.marks("a/b").exclusive, fence(5));
-    assert_eq!(stage.marks("c/**").shared, fence(5));
+    assert_eq!(stage.fences("a/b").exclusive, fence(5));
+    assert_eq!(stage.fences("c/**").shared, fence(5));
 }
 
 fn older_grant_is_rejected_after_any_overlapping_newer_grant<S: Bench>() {
@@ -376,7 +376,7 @@ fn read_observes_a_newer_grant<S: Bench>() {
     let newer = stage.grant(6, &[("a/b", Mode::Exclusive)]);
     stage.observe(&newer);
     stage.observe(&older);
-    assert_eq!(stage.marks("a/b").exclusive, fence(6), "an older grant lowers nothing");
+    assert_eq!(stage.fences("a/b").exclusive, fence(6), "an older grant lowers nothing");
     assert_eq!(stage.write(&older, "a/b", 1), Err(ErrorCode::StaleFence));
 }
 
@@ -397,15 +397,15 @@ fn restored_store_rejects_grants_issued_before_seeding<S: Bench>() {
     assert_eq!(stage.write(&next, "a/b", 2), Ok(()));
 }
 
-fn copy_of_a_gateway_write_leaves_no_mark_and_is_fenced_out_by_a_lookup<S: Bench>() {
+fn send_of_a_gateway_write_leaves_no_fence_and_is_fenced_out_by_a_lookup<S: Bench>() {
     let (mut stage, private) = (Stage::<S>::new(), "ringfence-job/op_1.1");
-    let copy = stage.grant(5, &[("a/b", Mode::Exclusive), (private, Mode::Optimistic)]);
-    assert_eq!(stage.write(&copy, "a/b", 1), Ok(()));
-    assert_eq!(stage.marks(private), ModeMarks::default());
+    let sent = stage.grant(5, &[("a/b", Mode::Exclusive), (private, Mode::Optimistic)]);
+    assert_eq!(stage.write(&sent, "a/b", 1), Ok(()));
+    assert_eq!(stage.fences(private), ModeFences::default());
 
     let lookup = stage.grant(6, &[(private, Mode::Exclusive)]);
     assert_eq!(stage.write(&lookup, "z/z", 2), Err(ErrorCode::OutOfScope));
-    assert_eq!(stage.write(&copy, "a/b", 2), Err(ErrorCode::StaleFence));
+    assert_eq!(stage.write(&sent, "a/b", 2), Err(ErrorCode::StaleFence));
 }
 
 fn rejected_request_still_raises_high_water_marks<S: Bench>() {

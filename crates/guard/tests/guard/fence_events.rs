@@ -1,7 +1,7 @@
 //! The fence stream lets the guard reject stale holders before a newer holder writes.
 use crate::conformance::{Bench, Stage, on_every_store, wait};
 use ringfence_guard::{
-    Expiry, ModeMarks, VerifiedGrant,
+    Expiry, ModeFences, VerifiedGrant,
     protocol::{
         ErrorCode, Fence, Mode,
         api::{FenceEvent, FenceScope},
@@ -85,7 +85,7 @@ fn clean_release_raises_no_high_water_mark_above_its_fence<S: Bench>() {
         let mut stage = Stage::<S>::new();
         let grant = stage.grant(5, &[("a/b", mode)]);
         stage.deliver(&[granted(&grant), ended(&grant, EndReason::Released, None)]);
-        assert_eq!(stage.marks("a/b"), ModeMarks::of(mode, grant.fence()));
+        assert_eq!(stage.fences("a/b"), ModeFences::of(mode, grant.fence()));
         if mode.may_write() {
             assert_eq!(
                 stage.write(&grant, "a/b", 1),
@@ -116,11 +116,11 @@ fn duplicate_or_late_events_change_nothing<S: Bench>() {
         ended(&other, EndReason::Expired, Some(8)),
     ];
     stage.deliver(&all);
-    let marks = [stage.marks("a/b"), stage.marks("c/d")];
+    let fences = [stage.fences("a/b"), stage.fences("c/d")];
     let backwards: Vec<_> = all.iter().rev().cloned().collect();
     for again in [&all[..], &all[..1], &backwards[..]] {
         stage.deliver(again);
-        assert_eq!([stage.marks("a/b"), stage.marks("c/d")], marks);
+        assert_eq!([stage.fences("a/b"), stage.fences("c/d")], fences);
         assert_eq!(stage.write(&late, "a/b", 1), Err(ErrorCode::StaleFence));
         assert_eq!(stage.write(&other, "c/d", 1), Err(ErrorCode::StaleFence));
     }

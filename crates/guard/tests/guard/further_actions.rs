@@ -98,18 +98,18 @@ fn a_rule_in_a_covered_scope_applies<S: Bench>() {
     let narrow = json!({"scopes": [{"s": "account/1", "m": "o"}]});
     assert_eq!(stage.transfer(&narrow, &to(2), None), Err(ErrorCode::OutOfScope));
 
-    let unmarked = json!({
+    let unflagged = json!({
         "scopes": [{"s": "account/**", "m": "o", "apr": ["*"]}],
         "rules": [{"s": "account/2", "apr": true}, {"s": "account/3", "apr": true, "deny": true}],
     });
     let (grant, statement) = (
-        merged(unmarked.clone(), &json!({"denials": true})),
+        merged(unflagged.clone(), &json!({"denials": true})),
         json!({"covers": ["account/**", "account/2", "account/3"]}),
     );
     assert_eq!(stage.transfer(&grant, &to(4), None), Ok(Outcome::Created));
     assert_eq!(stage.transfer(&grant, &to(3), Some(&statement)), Err(ErrorCode::ActionNotPermitted));
     assert_eq!(stage.transfer(&grant, &to(2), None), Err(ErrorCode::ApprovalRequired));
     assert_eq!(stage.transfer(&grant, &to(2), Some(&json!({}))), Err(ErrorCode::ApprovalMismatch));
-    assert_eq!(stage.transfer(&unmarked, &to(2), Some(&statement)), Err(ErrorCode::ActionNotPermitted));
+    assert_eq!(stage.transfer(&unflagged, &to(2), Some(&statement)), Err(ErrorCode::ActionNotPermitted));
     assert_eq!(stage.transfer(&grant, &to(2), Some(&statement)), Ok(Outcome::Created));
 }

@@ -4,11 +4,11 @@
 //! The model implements overlap and mode compatibility independently of the guard.
 use crate::{
     cluster::Cluster,
-    conformance::{self, Bench, Postgres, attempt, marks_at, wait},
+    conformance::{self, Bench, Postgres, attempt, fences_at, wait},
 };
 use proptest::prelude::*;
 use ringfence_guard::{
-    Guard, MemoryStore, ModeMarks, Realm, VerifiedGrant, WriteResponse,
+    Guard, MemoryStore, ModeFences, Realm, VerifiedGrant, WriteResponse,
     protocol::{
         ErrorCode, Fence, Mode,
         api::{FenceEvent, FenceScope},
@@ -114,7 +114,7 @@ struct World<S> {
     stream: Vec<(usize, Option<EndReason>)>,
     delivered: usize,
     decisions: Vec<Result<(), ErrorCode>>,
-    marks: Vec<ModeMarks>,
+    fences: Vec<ModeFences>,
 }
 
 impl<S: Bench> World<S> {
@@ -131,7 +131,7 @@ impl<S: Bench> World<S> {
             stream: Vec::new(),
             delivered: 0,
             decisions: Vec::new(),
-            marks: vec![ModeMarks::default(); SCOPES.len()],
+            fences: vec![ModeFences::default(); SCOPES.len()],
         }
     }
 
@@ -144,7 +144,7 @@ impl<S: Bench> World<S> {
             Step::Read { lease } => self.read(*lease),
             Step::Tell { back, on } => self.tell(*back, *on),
         }
-        self.marks_never_go_down();
+        self.fences_never_go_down();
     }
 
     fn grant(&mut self, request: &[(usize, usize)]) {
@@ -268,10 +268,10 @@ impl<S: Bench> World<S> {
         }
     }
 
-    fn marks_never_go_down(&mut self) {
+    fn fences_never_go_down(&mut self) {
         let realm = Realm { cluster: self.cluster.id, tenant: "default".parse().unwrap() };
-        for (scope, before) in SCOPES.iter().zip(&mut self.marks) {
-            let now = marks_at(&mut self.store, &realm, scope);
+        for (scope, before) in SCOPES.iter().zip(&mut self.fences) {
+            let now = fences_at(&mut self.store, &realm, scope);
             for mode in Mode::ALL {
                 assert!(now.get(mode) >= before.get(mode), "{scope} {mode}");
             }

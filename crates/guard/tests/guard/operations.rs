@@ -271,7 +271,7 @@ fn preview_reports_the_outcome_without_persisting<S: Bench>() {
         (&1.into(), &"a/b".into(), &"update".into())
     );
     assert_eq!(would["fingerprint"], attempt.fingerprint().to_string());
-    assert_eq!((stage.store.value(), stage.marks("a/b").exclusive), (0, None));
+    assert_eq!((stage.store.value(), stage.fences("a/b").exclusive), (0, None));
 
     let elsewhere = stage.grant(6, &[("c/d", Mode::Exclusive)]);
     let would = reported(stage.attempt(&write_attempt(&elsewhere, "one", 1).as_preview(), 1).unwrap());

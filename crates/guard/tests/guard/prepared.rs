@@ -148,18 +148,18 @@ fn write_reads_only_overlapping_high_water_marks() {
         service.db.execute(more, &[&MANY]).await.unwrap();
         let newer = cluster.verified(6, &[("docs/a", Mode::Exclusive)]);
         for (grant, version) in [(&seen, 3), (&newer, 4)] {
-            let before = marks_read(&service.db).await;
+            let before = fences_read(&service.db).await;
             service
                 .set(&guard, &attempt(grant, "docs/a", version), (version, version), stored_response)
                 .await
                 .unwrap();
-            let read = marks_read(&service.db).await - before;
+            let read = fences_read(&service.db).await - before;
             assert!((1..100).contains(&read), "{read} of {MANY} marks under {:?}", grant.fence());
         }
     });
 }
 
-async fn marks_read(db: &Client) -> i64 {
+async fn fences_read(db: &Client) -> i64 {
     const READ: &str =
         "SELECT idx_tup_read + seq_tup_read FROM pg_stat_user_indexes JOIN pg_stat_user_tables USING (relid)
         WHERE indexrelname = 'marks_pkey'";

@@ -62,7 +62,7 @@ impl Service {
 fn guard_compares_the_version_and_returns_the_final_one() {
     wait(async {
         let mut service = Service::new().await;
-        // The second round finds the marks already raised.
+        // The second round finds the high-water marks already raised.
         for _ in 0..2 {
             let edit = service.edit().await;
             let done = service.write(&edit, "", EDIT).await.unwrap();

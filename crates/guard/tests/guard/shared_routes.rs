@@ -226,7 +226,7 @@ async fn a_lookup_is_conclusive_on_a_refused_route_and_never_on_an_unguarded_one
         assert_eq!(found["fenced"] == true, is_conclusive, "{method} {path}: {found}");
     }
 
-    // A late copy can reach a replica that declares the route.
+    // A late send can reach a replica that declares the route.
     assert_eq!(notes.edit(&old, &notes.etag().await, "late").await, 409);
 }
 

@@ -257,7 +257,7 @@ fn predicate_matching_multiple_rows_changes_none() {
 }
 
 #[test]
-fn marks_survive_the_process() {
+fn fences_survive_the_process() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("docs.sqlite");
     let cluster = Cluster::new();

@@ -67,7 +67,7 @@ fn a_reopened_store_only_replays_until_it_is_reseeded_and_then_needs_a_recent_gr
         stage.store.store = SledStore::open(&stage.store.db).unwrap();
     }
     assert_eq!(stage.write(&renewed, "a/b", 9), Err(ErrorCode::Busy));
-    stage.store.store.mark_reseeded(&stage.guard);
+    stage.store.store.note_reseeded(&stage.guard);
     assert_eq!(stage.write(&old, "a/b", 9), Err(ErrorCode::GrantExpired));
     assert_eq!(stage.store.value(), 1);
     assert_eq!(stage.write(&renewed, "a/b", 2), Ok(()));

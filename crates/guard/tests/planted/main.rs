@@ -85,7 +85,7 @@ fn each_injected_bug_admits_its_own_stale_write() {
     assert!(rejects_partly_superseded_grant() && orders_writes_that_meet(), "nothing is planted");
     plant(Bug::GuardChecksWrittenScopeOnly);
     assert!(!rejects_partly_superseded_grant());
-    plant(Bug::MarksOutsideTransaction);
+    plant(Bug::FencesOutsideTransaction);
     assert!(rejects_partly_superseded_grant());
     assert!(!orders_writes_that_meet());
 }

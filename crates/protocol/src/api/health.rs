@@ -55,7 +55,7 @@ pub struct WebhookHealth {
     pub name: String,
     /// Number of undelivered messages, up to 1,000.
     pub pending: u64,
-    /// Number of those whose last attempt failed.
+    /// Number of those whose last request failed.
     pub failing: u64,
     /// The cause of the latest failure. Only the operator gets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -61,7 +61,7 @@ impl core::str::FromStr for JobState {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 #[non_exhaustive]
-pub struct AssignedJob {
+pub struct JobDetails {
     /// ID of the job.
     pub id: RunId,
     /// Name of the job.
@@ -140,7 +140,7 @@ pub struct UnappliedCall {
     pub is_written_later: bool,
 }
 
-impl AssignedJob {
+impl JobDetails {
     #[doc(hidden)]
     #[must_use]
     pub fn new(run: super::Run, state: JobState) -> Self {
@@ -404,7 +404,7 @@ impl JobFilter {
 
     /// Whether a job passes the filter.
     #[must_use]
-    pub fn matches(self, job: &AssignedJob) -> bool {
+    pub fn matches(self, job: &JobDetails) -> bool {
         match self {
             Self::Stuck => job.is_stuck(),
             Self::Ready => job.is_ready,

@@ -63,7 +63,7 @@ pub struct BeginStep {
     /// The tool call that the step stands for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tool: Option<Box<ToolCall>>,
-    /// The windows of reads that the tool call's conversation has seen, each as two marks.
+    /// The windows of reads that the tool call's conversation has seen, each as two cursors.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
     pub reads: Vec<(u64, u64)>,

@@ -3,7 +3,7 @@
 //! Requests reject unknown fields. Responses can gain fields, so readers must ignore unknown ones. A response
 //! field without a value is `null` or omitted, as its schema states.
 //!
-//! A type marked `#[non_exhaustive]` gains optional fields in later releases. Create it with `new` or `default`, and
+//! A type with `#[non_exhaustive]` gains optional fields in later releases. Create it with `new` or `default`, and
 //! then set the fields that you need.
 #[cfg(feature = "json")]
 mod approval;
@@ -57,7 +57,7 @@ pub use health::{
     ClusterDiagnosis, ClusterHealth, DifferingSettings, DiskStatus, NodeHealth, TableUsage, WebhookHealth,
 };
 pub use job::{
-    AssignedJob, AttemptEnd, AttentionCause, HistoryEntry, HistoryOutcome, JobAttempt, JobAttention,
+    AttemptEnd, AttentionCause, HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, JobDetails,
     JobFilter, JobState, ResolveStep, StepResolution, UnappliedCall,
 };
 pub use job_events::{

@@ -126,8 +126,8 @@ impl SummaryContent {
         items.map(|(key, value)| (key.into(), value.into())).collect()
     }
 
-    /// The seal has the marks, because stored summaries have them there.
-    fn mark_unbound(&mut self) {
+    /// The seal has the flags, because stored summaries have them there.
+    fn flag_unbound(&mut self) {
         for (index, items) in self.seal_items("unbound") {
             let row = index.parse::<usize>().ok().and_then(|index| self.rows.as_mut()?.get_mut(index));
             let Some(row) = row else { continue };
@@ -222,7 +222,7 @@ impl ChangeSummary {
     #[must_use]
     pub fn content(&self) -> SummaryContent {
         let mut content: SummaryContent = serde_json::from_str(self.0.as_str()).unwrap_or_default();
-        content.mark_unbound();
+        content.flag_unbound();
         content
     }
 

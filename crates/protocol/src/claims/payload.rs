@@ -98,7 +98,7 @@ pub struct GrantPayload {
     /// The policy rules, in order, that narrow `apr` to parts of a scope or deny a write. Empty if `apr` says it all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<GrantRule>,
-    /// Whether `rules` marks the denials, which `apr` does not tell from approvals. Unset if no entry has `apr`.
+    /// Whether `rules` flags the denials, which `apr` does not tell from approvals. Unset if no entry has `apr`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub denials: bool,
     /// Whether `rules` also decides the `create`, `edit` and `delete` of each changed resource, inside `scopes` or not.

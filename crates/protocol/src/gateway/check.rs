@@ -100,7 +100,7 @@ pub enum ReadKind {
         /// The response's `Ringfence-Read-Position`.
         header: String,
     },
-    /// A read by a client that drops its earlier copies, so that it advances the basis whatever it shows.
+    /// A read by a client that drops its earlier read results, so that it advances the basis whatever it shows.
     Reload,
 }
 
@@ -250,9 +250,9 @@ pub struct CheckRules {
     /// Whether the body can come from a listing, which shows the content of objects but has no state to compare.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub may_follow_listing: bool,
-    /// Whether the client reads the object by itself for each write, and keeps no copy for a later one.
+    /// Whether the client reads the object by itself for each write, and keeps no read result for a later one.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub keeps_no_copy: bool,
+    pub keeps_no_read: bool,
     /// The digest of the body, if the request is a PATCH of a hand-written route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub patch_body: Option<u64>,
@@ -266,7 +266,7 @@ impl CheckRules {
     }
 }
 
-/// The relation between a write and the copy of its object that a client has read.
+/// The relation between a write and the version of its object that a client has read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -315,7 +315,7 @@ pub struct Inspection {
     pub depth: InspectionDepth,
     /// The objects, in ascending order of position.
     pub objects: Vec<InspectedObject>,
-    /// The validator before the write, or an empty text if the object is missing. Every copy is bound to it.
+    /// The validator before the write, or an empty text if the object is missing. Every send is bound to it.
     pub pin: Option<String>,
     /// The steps that the upstream did not allow.
     pub skipped: Vec<SkippedStep>,
@@ -358,7 +358,7 @@ pub enum CheckStatus {
     Inspect(InspectionRequest),
     /// The write has started, now or earlier.
     Started {
-        /// The `pin` of its first copy.
+        /// The `pin` of its first send.
         pin: Option<String>,
         /// The state that the latest recorded change left the first object in.
         previous: Option<ObjectState>,
@@ -378,9 +378,9 @@ pub enum AttemptEffect {
     Possible,
     /// The gateway's own condition failed, and the same request will try again.
     Deferred,
-    /// The upstream deduplicates, and its rejection of this copy is the result of all.
+    /// The upstream deduplicates, and its rejection of this send is the result of all.
     Rejected,
-    /// The outcome stays unknown, but no copy can take effect any more.
+    /// The outcome stays unknown, but no send can take effect any more.
     Ended,
 }
 
@@ -396,7 +396,7 @@ pub struct WrittenObjects {
     /// Probes of other objects: the source of a copy, or an object that got its name from the upstream.
     /// An unchecked one with a version names a source whose content the copy has preserved.
     pub probes: Vec<Observation>,
-    /// Whether no earlier copy can take effect any more, so that nothing has to settle.
+    /// Whether no earlier send can take effect any more, so that nothing has to settle.
     pub is_final: bool,
     /// Whether the upstream has only accepted the write, so that it has to settle.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

@@ -182,7 +182,7 @@ pub struct GatewayStart {
     pub needs_exclusive: bool,
     /// Whether to return the lease's grant, for a guarded upstream.
     pub needs_grant: bool,
-    /// The client's key, if the first copy forwards it in place of the operation's ID.
+    /// The client's key, if the first send forwards it in place of the operation's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream_key: Option<String>,
 }
@@ -359,7 +359,7 @@ pub struct GatewayStatus {
     /// The resources whose position in `read_positions` is that of a job's draft, which a new read cannot replace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drafted_resources: Vec<String>,
-    /// Set with `fence` if a lookup can fence out the write's copies, or its guard has a say in its approval.
+    /// Set with `fence` if a lookup can fence out the write's sends, or its guard has a say in its approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<GuardedAttempt>,
     /// The grant for the `lookup_fence` of `guard`.

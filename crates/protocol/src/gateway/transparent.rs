@@ -24,7 +24,7 @@ pub struct GatewayWrite {
     pub rules: WriteRules,
     /// A random number that identifies the client's request.
     pub request: u64,
-    /// The number of earlier steps of this request. A delayed copy of an earlier step changes nothing.
+    /// The number of earlier steps of this request. A delayed send of an earlier step changes nothing.
     pub step: u32,
     /// The operation, once an earlier step has returned it. The claim then has its key.
     pub operation: Option<OperationId>,
@@ -49,7 +49,7 @@ pub struct GatewayWrite {
     /// Set for a push whose targets state whether it discards commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits: Option<super::PushedCommits>,
-    /// The client's key, if the first copy forwards it in place of the operation's ID.
+    /// The client's key, if the first send forwards it in place of the operation's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream_key: Option<String>,
     /// The name of the lock under which the client writes.
@@ -77,7 +77,7 @@ pub struct WriteRules {
     pub read_check: ReadCheck,
     /// Whether the route permits a resend after an unknown outcome.
     pub is_resendable: bool,
-    /// Whether the upstream ignores every copy of a write after the first.
+    /// Whether the upstream ignores every send of a write after the first.
     pub deduplicates: bool,
     /// Whether the write also changes everything below its resources, as deleting a directory does.
     pub covers_children: bool,

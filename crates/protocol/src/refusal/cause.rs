@@ -27,7 +27,7 @@ pub enum Cause {
     NoReport,
     /// The lease of a running operation ended.
     LeaseEnded(EndReason),
-    /// A resend succeeded, and an earlier copy may land until this time, or until the operation is resolved.
+    /// A resend succeeded, and an earlier send may land until this time, or until the operation is resolved.
     CopyMayLand(Option<Timestamp>),
 }
 

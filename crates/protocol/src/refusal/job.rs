@@ -27,7 +27,7 @@ pub enum JobRefusal {
     Held(u64),
     /// The job was assigned with the other value of `strict`, under which its writes have other keys.
     OtherStrictness,
-    /// The history of a strict job does not permit the request.
+    /// The history of a job does not permit the request.
     History(HistoryRefusal),
     /// A worker has paused the job.
     Paused,
@@ -39,7 +39,7 @@ pub enum JobRefusal {
     Stopped(u32),
 }
 
-/// The reason that a strict job cannot call a step, write or finish.
+/// The reason that a job cannot call a step, write or finish.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryRefusal {
     /// The write is neither in a step nor in a resumed attempt.
@@ -76,7 +76,7 @@ pub enum HistoryRefusal {
     NoStep(Reason),
     /// A step cannot be resolved while the worker of this attempt holds the job.
     InUse(u64),
-    /// A copy of this step's write can take effect for this number of seconds.
+    /// A send of this step's write can take effect for this number of seconds.
     MayStillLand(Reason, u64),
     /// This step was unfinished when an attempt used a name twice, and has not been called since.
     Unfinished(Reason),

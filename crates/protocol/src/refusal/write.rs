@@ -41,7 +41,7 @@ pub enum WriteCause {
     NotAsApproved,
     /// The named run has not read the object, whose last change came from a run that had.
     NeverRead(Box<UnseenChange>, RunId),
-    /// The write may come from a copy that this write of the same run has outdated.
+    /// The write may come from a read result that this write of the same run has outdated.
     OwnChange(Change),
     /// The write has the body of one that was rejected before the named run had seen the change.
     SameBody(RunId),
@@ -154,7 +154,7 @@ pub struct Change {
 pub struct BlockingWrite {
     /// The operation.
     pub operation: OperationId,
-    /// Its state. If it has succeeded, an earlier copy may still land.
+    /// Its state. If it has succeeded, an earlier send may still land.
     pub state: OperationState,
     /// Its action.
     pub action: Action,

@@ -33,7 +33,7 @@ pub fn encode(text: &str) -> String {
     if is_plain { text.to_owned() } else { format!("=?base64?{}?=", BASE64_STANDARD.encode(text)) }
 }
 
-/// Adds a header for each argument that the schema marks with `x-mcp-header`.
+/// Adds a header for each argument that the schema flags with `x-mcp-header`.
 pub fn mirror(headers: &mut HeaderMap, schema: &Value, arguments: &Value) {
     for (name, property) in schema["properties"].as_object().into_iter().flatten() {
         let text = match &arguments[name] {

@@ -119,7 +119,7 @@ async fn until_ready(
         {}
     };
     call.app.draining.run_until_cancelled(timeout(limit, ready)).await;
-    waiter.mark_responded();
+    waiter.note_responded();
     Ok(check().0)
 }
 

@@ -78,7 +78,7 @@ impl LocalIdentity {
         index >= self.given_up.load(Ordering::Relaxed)
     }
 
-    /// Marks this node as removed from the cluster.
+    /// Records this node as removed from the cluster.
     pub(crate) fn set_removed(&self) {
         self.removed.send_replace(true);
     }
@@ -87,7 +87,7 @@ impl LocalIdentity {
         *self.removed.borrow()
     }
 
-    /// Waits until this node is marked as removed.
+    /// Waits until this node is recorded as removed.
     pub(crate) async fn removed(&self) {
         let mut removed = self.removed.subscribe();
         removed.wait_for(|removed| *removed).await.expect("the sender lives as long as `self`");

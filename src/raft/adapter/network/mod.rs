@@ -218,7 +218,7 @@ impl Peer {
             let response =
                 self.send_request(&RaftRequest::SnapshotPart(part.to_vec()), CHUNK_TIMEOUT).await?;
             if !matches!(response, RaftResponse::PartTaken) {
-                // Back off: openraft retries immediately, and each attempt rereads the snapshot, which blocks
+                // Back off: openraft retries immediately, and each try rereads the snapshot, which blocks
                 // applying.
                 tokio::time::sleep(CHUNK_TIMEOUT).await;
                 return Err(unexpected(&response));

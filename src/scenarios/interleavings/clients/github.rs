@@ -10,7 +10,7 @@ use crate::scenarios::{
         },
         oracle::{
             Limit,
-            copies::{Effect, Sight, Source},
+            held_reads::{Effect, Sight, Source},
         },
         recording::Command,
     },

@@ -6,7 +6,7 @@ use crate::scenarios::{
         fakes::{Object, fresh, kubernetes::Deployment, parts},
         oracle::{
             Limit,
-            copies::{Effect, Sight, Source},
+            held_reads::{Effect, Sight, Source},
         },
         recording::Command,
     },

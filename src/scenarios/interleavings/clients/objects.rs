@@ -5,7 +5,7 @@ use crate::scenarios::{
         fakes::{Fake, Object},
         oracle::{
             Fault, Limit, Verdict,
-            copies::{Oracle, Sight, Writer},
+            held_reads::{Oracle, Sight, Writer},
         },
         recording::Command,
     },

@@ -8,7 +8,7 @@ use crate::scenarios::{
         },
         oracle::{
             Limit,
-            copies::{Effect, Sight, Source},
+            held_reads::{Effect, Sight, Source},
         },
         recording::Command,
     },

@@ -2,7 +2,7 @@
 //!
 //! The oracle sees the upstream's true history and what each command showed its agent. It never asks the gateway.
 pub(super) mod commits;
-pub(super) mod copies;
+pub(super) mod held_reads;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
@@ -10,7 +10,7 @@ pub(super) enum Verdict {
     LossPrevented,
     /// A rejected command wrote after the agent had run the named read command.
     RejectionCleared,
-    /// A repeated write was answered from its first copy, and its agent knew of nothing that it would alter.
+    /// A repeated write was answered from its first send, and its agent knew of nothing that it would alter.
     HarmlessReplay,
     ExcusedLoss(Limit),
     ExcusedRejection(Limit),
@@ -57,8 +57,8 @@ pub(super) enum Limit {
     SeenInQuery,
     /// The agent saw the change only in a later read, which could have been a tool's own.
     SeenInLaterRead,
-    /// The run has read the object twice and has written it since, so the write could come from the other copy.
-    TwoCopies,
+    /// The run has read the object twice and has written it since, so the write could come from the other read result.
+    TwoReads,
     /// The PUT has the body of a rejected one.
     SameBody,
     /// The run has not read the object, which a run has edited after reading it.

@@ -1,6 +1,6 @@
 //! Tests with a disk that drops writes after a failed sync.
 //!
-//! After a failed writeback, Linux marks the pages clean but keeps serving them until they are evicted, so a
+//! After a failed writeback, Linux flags the pages clean but keeps serving them until they are evicted, so a
 //! second fsync succeeds without writing. A restarted process can therefore read records that are not on
 //! disk. Recovery must rewrite them, or the node could act on records that the next power loss destroys.
 

@@ -25,7 +25,7 @@ FINDINGS = {
 }
 
 
-class StrictJobs(Actors):
+class StepJobs(Actors):
     """`leave` fills a JSON record. `resume` checks it. A job's name is the actor of its latest worker."""
 
     def leave(self) -> Json:

@@ -24,7 +24,7 @@ MIGRATION_RUNNERS = {
 # The owner's commands in docs/reference/guard-sql.md, which a library merely offers to its user.
 COMMANDS = {"protect", "protect_schema", "unprotect", "exclude", "version", "next_version", "reseed"}
 COMMANDS |= {"decide_cluster", "edits_of"}
-# Rust's trait for stores has `marks_at`, with which tests compare the stores. No guard calls it.
+# Rust's trait for stores has `fences_at`, with which tests compare the stores. No guard calls it.
 FOR_TESTS = {"crates/guard/src/store/postgres/rows.rs": ["marks"]}
 
 DEFINITION = re.compile(r"CREATE (?:OR REPLACE |UNLOGGED )?(?:FUNCTION|TABLE|TYPE|VIEW) ringfence\.(\w+)")

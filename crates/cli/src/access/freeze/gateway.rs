@@ -11,7 +11,7 @@ use ringfence_protocol::{ErrorCode, Reason, Role, api::FreezeStatus, gateway::Ga
 
 pub(crate) async fn freeze(reason: Reason, target: &ConnectionArgs, how: Output) -> Result<(), Failure> {
     let client = target.client(Role::Admin)?;
-    client.send(Call::renewal("/v1/gateway/freeze", &GatewayFreeze { frozen: true, reason })).await?;
+    client.send(Call::idempotent_post("/v1/gateway/freeze", &GatewayFreeze { frozen: true, reason })).await?;
     print(in_force::read(&client).await?, how)
 }
 

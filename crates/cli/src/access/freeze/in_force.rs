@@ -67,7 +67,7 @@ pub(super) async fn read(client: &Client) -> Result<FreezeStatus, Error> {
 }
 
 pub(super) async fn set(client: &Client, request: &SetFreeze) -> Result<FreezeStatus, Error> {
-    Ok(client.ask(Call::renewal(PATH, request)).await?.body)
+    Ok(client.ask(Call::idempotent_post(PATH, request)).await?.body)
 }
 
 /// Lifts exactly these freezes, so that one which has begun since they were read stays in force.

@@ -5,7 +5,7 @@ use crate::shared::{
     runs::RunNames,
 };
 use ringfence_client::{Client, Error};
-use ringfence_protocol::api::{AssignedJob, Freeze, Lease, MAX_PAGE};
+use ringfence_protocol::api::{Freeze, JobDetails, Lease, MAX_PAGE};
 use std::collections::BTreeSet;
 
 async fn list<T: Listed>(client: &Client, state: &str) -> Result<Vec<T>, Error> {
@@ -32,7 +32,7 @@ pub(super) async fn find(client: &Client, freezes: &[Freeze]) -> Result<Vec<Leas
 
     // Nothing runs under the reservation of a job.
     let reserved: BTreeSet<_> =
-        list::<AssignedJob>(client, "reserved").await?.iter().map(|job| job.id).collect();
+        list::<JobDetails>(client, "reserved").await?.iter().map(|job| job.id).collect();
     leases.retain(|lease| !reserved.contains(&lease.run));
     Ok(leases)
 }

@@ -9,7 +9,7 @@ use ringfence_client::{Client, Error, TakenJob, job::describe};
 use ringfence_exec::{process::supervisor::OwnRun, workspace::Workspace};
 use ringfence_protocol::{
     ErrorCode, RunId,
-    api::{AssignedJob, HistoryEvent, HistoryOutcome, ResumeJob},
+    api::{HistoryEvent, HistoryOutcome, JobDetails, ResumeJob},
 };
 use std::{collections::BTreeMap, mem, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -99,7 +99,7 @@ async fn take(id: RunId, job: &Job, caller: &Client) -> Result<TakenJob, Error> 
 }
 
 /// A script that reads 10 and writes 9 would write 8 the second time, and only its author knows whether that is meant.
-fn decline(job: &AssignedJob) -> ExitCode {
+fn decline(job: &JobDetails) -> ExitCode {
     output::note(&format!(
         "ringfence: the command was not run, because an earlier attempt has started this job.\n{}\n\
          To continue, pass --resume with a command that leaves out what is done. To give up, run `ringfence job cancel {}`.",
@@ -110,7 +110,7 @@ fn decline(job: &AssignedJob) -> ExitCode {
 }
 
 /// A command such as `curl` without `--fail` exits with 0 after a rejection.
-fn warn_of_missing_writes(job: &AssignedJob) {
+fn warn_of_missing_writes(job: &JobDetails) {
     let last_outcomes: BTreeMap<_, _> =
         job.history.iter().filter_map(|entry| Some((entry.target.as_ref()?, entry.outcome))).collect();
 
@@ -123,13 +123,13 @@ fn warn_of_missing_writes(job: &AssignedJob) {
     }
 }
 
-fn has_started(job: &AssignedJob) -> bool {
+fn has_started(job: &JobDetails) -> bool {
     job.may_be_incomplete
         || job.history.iter().any(|entry| entry.is_finished || entry.outcome != HistoryOutcome::NotDone)
 }
 
 /// Writes the job as the API returns it, with its history also as `text`.
-pub(super) fn write_history(job: &AssignedJob, workspace: &Workspace) -> Result<PathBuf, Failure> {
+pub(super) fn write_history(job: &JobDetails, workspace: &Workspace) -> Result<PathBuf, Failure> {
     let mut document = serde_json::json!(job);
     document["text"] = describe(job).into();
     Ok(workspace.write("history.json", document.to_string())?)

@@ -3,7 +3,7 @@ use super::{args::Job, supervision::margin};
 use crate::shared::{connection::ConnectionArgs, failure::Failure, output};
 use ringfence_client::{Client, HeldLease, KeepAlive, TakenJob};
 use ringfence_exec::{Gateway, process::supervisor::OwnRun};
-use ringfence_protocol::api::{AssignedJob, Json, Operation};
+use ringfence_protocol::api::{JobDetails, Json, Operation};
 use std::process::ExitCode;
 
 /// A job, and the run in which it executes.
@@ -19,7 +19,7 @@ pub(super) struct Session<'a> {
     pub(super) own_run: Option<OwnRun>,
     pub(super) taken: Option<&'a TakenJob>,
     /// The assigned job, with the history of its earlier attempts.
-    pub(super) history: Option<&'a AssignedJob>,
+    pub(super) history: Option<&'a JobDetails>,
 }
 
 /// Everything that the command had to wait for.

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 /// Print the configuration of an upstream, from a preset or as a draft for a guarded service, an OpenAPI document or an MCP server.
 ///
-/// In a draft, comments mark what the document or the server does not state. With --mcp, the server is started or
+/// In a draft, comments flag what the document or the server does not state. With --mcp, the server is started or
 /// contacted to list its tools, and no tool is called.
 #[derive(Debug, Args)]
 #[command(group(clap::ArgGroup::new("source").required(true).args(["preset", "guarded", "openapi", "mcp"])))]

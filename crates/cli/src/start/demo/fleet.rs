@@ -72,7 +72,7 @@ pub(crate) async fn run(args: FleetArgs, cluster: &ConnectionArgs) -> Result<Exi
 async fn keep_holding(client: &Client, runs: &[Actor]) -> Result<(), Failure> {
     loop {
         for Actor { run, .. } in runs {
-            let heartbeat = Call::renewal(format!("/v1/runs/{run}/heartbeat"), &json!({}));
+            let heartbeat = Call::idempotent_post(format!("/v1/runs/{run}/heartbeat"), &json!({}));
             // A person may have revoked the run in the console.
             client.send(heartbeat).await.ok();
         }

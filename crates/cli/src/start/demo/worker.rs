@@ -2,7 +2,7 @@
 use super::wire::{Request, Response, print_line};
 use crate::shared::{connection::ConnectionArgs, failure::Failure};
 use axum::{BoxError, body::Bytes};
-use ringfence_client::{Client, SendError, job::StrictJob};
+use ringfence_client::{Client, SendError, job::HeldJob};
 use ringfence_protocol::{
     Role, RunId,
     api::{Lookup, TakeAssignment},
@@ -24,7 +24,7 @@ pub(super) async fn take<F>(
     id: RunId,
     ttl_ms: u64,
     send: fn(http::Request<Bytes>) -> F,
-) -> Result<(StrictJob, u64), Failure>
+) -> Result<(HeldJob, u64), Failure>
 where
     F: Future<Output = Result<Response, Failure>> + Send + 'static,
 {
@@ -41,7 +41,7 @@ where
 }
 
 /// Calls every step, and finishes the job.
-pub(super) async fn run_steps(name: &str, job: StrictJob, policy: &str) -> Result<(), Failure> {
+pub(super) async fn run_steps(name: &str, job: HeldJob, policy: &str) -> Result<(), Failure> {
     for channel in CHANNELS {
         let mut has_run = false;
         let step = job.step(channel, &channel, async |write| {

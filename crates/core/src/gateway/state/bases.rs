@@ -1,5 +1,5 @@
 //! The states on which the next writes of active runs are assumed to build.
-use super::{copies::Copies, object_state::StoredState, tool_calls::ToolCalls};
+use super::{held_reads::HeldReads, object_state::StoredState, tool_calls::ToolCalls};
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
@@ -36,7 +36,7 @@ pub(crate) struct Basis {
     /// Whether the run has not written the object since a rejection or `run accept`.
     pub(crate) follows_conflict: bool,
     pub(crate) covers_parts: bool,
-    pub(crate) copies: Copies,
+    pub(crate) held_reads: HeldReads,
     pub(crate) tool_calls: ToolCalls,
 }
 
@@ -72,7 +72,7 @@ impl BasisKey {
 
 pub(crate) fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
     let names = key.path().len() + basis.tool.as_ref().map_or(0, |tool| tool.len());
-    RECORD_BYTES + names + basis.state.bytes() + basis.copies.bytes() + basis.tool_calls.bytes()
+    RECORD_BYTES + names + basis.state.bytes() + basis.held_reads.bytes() + basis.tool_calls.bytes()
 }
 
 /// Orders records for eviction. A run's uploads must not displace its reads and listings.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct CallRecord {
     pub(crate) needs_approval: bool,
     pub(crate) needs_subtree: bool,
-    /// Attempts ever started. Never reset, so that a delayed copy of a start request cannot start again.
+    /// Attempts ever started. Never reset, so that a delayed send of a start request cannot start again.
     pub(crate) starts: u32,
     /// Attempts that may have reached the upstream, oldest first.
     pub(crate) attempts: Vec<u64>,
@@ -39,13 +39,13 @@ pub(crate) struct CallRecord {
     pub(crate) guard: Option<Box<GuardRecord>>,
     /// Set if the write's latest request has `Ringfence-Call`.
     pub(crate) invocation: Option<WritingInvocation>,
-    /// Set if a lookup can fence out the write's copies, although its first had no `guard`.
-    pub(crate) fencing: Option<CopyFencing>,
+    /// Set if a lookup can fence out the write's sends, although its first had no `guard`.
+    pub(crate) fencing: Option<SendFencing>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CopyFencing {
-    /// The fence for a lookup after the latest copy, if that is a resend.
+pub(crate) struct SendFencing {
+    /// The fence for a lookup after the latest send, if that is a resend.
     pub(crate) lookup_fence: Option<Fence>,
 }
 
@@ -66,11 +66,11 @@ pub(crate) struct GuardRecord {
     pub(crate) asks_first: bool,
     /// The scopes that the guard has missed in the lease, latest first.
     pub(crate) demanded_scopes: Vec<Scope>,
-    /// Whether the grant of the latest copy requires a statement.
+    /// Whether the grant of the latest send requires a statement.
     pub(crate) is_held: bool,
-    /// Whether the grant of the first copy had a scope of its own, through which a lookup can fence it out.
+    /// Whether the grant of the first send had a scope of its own, through which a lookup can fence it out.
     pub(crate) can_fence: bool,
-    /// The fence for the lookups of the latest copy.
+    /// The fence for the lookups of the latest send.
     pub(crate) lookup_fence: Option<Fence>,
     /// The guard's fingerprint of the command. Without it, the approved write needs a further dry run.
     pub(crate) fingerprint: Option<Fingerprint>,

@@ -7,7 +7,7 @@ const MAX_COMMITS_PER_TENANT: usize = 65_536;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommitOwners {
-    /// `None` marks a commit that has lost its owner, and that no agent can claim.
+    /// `None` indicates a commit that has lost its owner, and that no agent can claim.
     by_commit: OrdMap<u64, Option<Digest>>,
     /// The commits in the order of their eviction.
     by_serial: OrdMap<u64, u64>,

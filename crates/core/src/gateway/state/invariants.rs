@@ -46,7 +46,7 @@ impl Gateway {
         for (id, hold) in self.writes.holds() {
             let is_open = operations.get(*id).is_none_or(|it| !it.has_not_begun() && !it.is_settled);
             if !is_open || hold.until.is_some_and(|(at, _)| !deadlines.contains(&(at, Timer::Settle(*id)))) {
-                return Err(format!("the hold of {id} has no deadline, or no copy that could land"));
+                return Err(format!("the hold of {id} has no deadline, or no send that could land"));
             }
         }
         let held = self.writes.holds().values().map(|hold| hold.resources.len()).sum::<usize>();

@@ -5,7 +5,7 @@ pub(crate) mod change_log;
 pub(crate) mod changes;
 pub(crate) mod commands;
 pub(crate) mod commit_owners;
-pub(crate) mod copies;
+pub(crate) mod held_reads;
 mod invariants;
 mod invocation_records;
 pub(crate) mod invocations;

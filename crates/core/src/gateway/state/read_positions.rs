@@ -301,7 +301,7 @@ impl Positions {
     }
 }
 
-/// The reads of one service between two marks of a job.
+/// The reads of one service between two cursors of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Period {
     attempt: u64,
@@ -312,9 +312,9 @@ struct Period {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ReadTime {
     pub(crate) attempt: u64,
-    /// A serial of the job's bases, above `last_mark`.
+    /// A serial of the job's bases, above `last_cursor`.
     pub(crate) serial: u64,
-    pub(crate) last_mark: u64,
+    pub(crate) last_cursor: u64,
 }
 
 /// The positions of a run or job, by upstream and by the serial of each period's first read.
@@ -336,7 +336,7 @@ impl PositionLog {
         time: ReadTime,
         database_of: DatabaseOf,
     ) {
-        let open = self.periods.range((upstream, time.last_mark + 1)..=(upstream, u64::MAX)).next();
+        let open = self.periods.range((upstream, time.last_cursor + 1)..=(upstream, u64::MAX)).next();
         let key = open.map_or((upstream, time.serial.max(1)), |(key, _)| *key);
         let is_new = open.is_none();
 
@@ -367,11 +367,11 @@ impl PositionLog {
         later.take_while(move |((_, serial), _)| *serial <= to).map(|(_, period)| period)
     }
 
-    /// Returns what a program knew at a mark. An attempt starts from the top, so its first read replaces the oldest
+    /// Returns what a program knew at a cursor. An attempt starts from the top, so its first read replaces the oldest
     /// position of earlier attempts. It inherits their direct reads, as it does their bases.
-    pub(crate) fn at_mark(&self, upstream: Digest, mark: u64, database_of: DatabaseOf) -> Positions {
+    pub(crate) fn at_cursor(&self, upstream: Digest, cursor: u64, database_of: DatabaseOf) -> Positions {
         let (mut positions, mut attempt) = (Positions::default(), 0);
-        for period in self.between(upstream, 0, mark) {
+        for period in self.between(upstream, 0, cursor) {
             if period.attempt != attempt {
                 attempt = period.attempt;
                 positions.oldest.clear();
@@ -381,7 +381,7 @@ impl PositionLog {
         positions
     }
 
-    /// Returns what a conversation has read between these marks.
+    /// Returns what a conversation has read between these cursors.
     pub(crate) fn in_windows(
         &self,
         upstream: Digest,

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct WriteRecord {
     pub(crate) run: RunId,
     pub(crate) request: u64,
-    /// Steps of this request with a lower number are delayed copies.
+    /// Steps of this request with a lower number are delayed sends.
     pub(crate) next_step: u32,
     pub(crate) has_key: bool,
     pub(crate) identity: Digest,
@@ -37,7 +37,7 @@ pub(crate) struct CheckRecord {
     pub(crate) bases: Vec<(u16, Basis)>,
     /// Its bases when it asked for approval.
     pub(crate) first_bases: Vec<(u16, Basis)>,
-    /// The state to which every copy is bound.
+    /// The state to which every send is bound.
     pub(crate) pin: Option<String>,
     /// Set while a report is applied.
     pub(crate) effect: Option<AttemptEffect>,
@@ -72,7 +72,7 @@ pub(crate) struct Ticket {
     pub(crate) until_ms: u64,
 }
 
-/// A copy of a write that may still land. The hold can outlast its operation, if a resend succeeds.
+/// A send of a write that may still land. The hold can outlast its operation, if a resend succeeds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
     pub(crate) tenant: Tenant,
@@ -82,7 +82,7 @@ pub(crate) struct Hold {
     pub(crate) run: RunId,
     pub(crate) identity: Digest,
     pub(crate) requested_at: Timestamp,
-    /// The log time and wall time at which the copy has settled. Without them, a person must end the hold.
+    /// The log time and wall time at which the send has settled. Without them, a person must end the hold.
     pub(crate) until: Option<(u64, Timestamp)>,
 }
 

@@ -2,10 +2,10 @@
 //!
 //! Only the guard knows the further actions of a command, and the rows that its handler changes. To ask a person once, the
 //! write therefore goes to the guard before its approval. If policy already holds it, its grant requires a statement
-//! whatever the guard's own view of the rules is, so that copy cannot take effect. The guard's rejection returns the
+//! whatever the guard's own view of the rules is, so that send cannot take effect. The guard's rejection returns the
 //! operation to the queue with what it has named, and the gateway's next step requests the approval as usual.
 //!
-//! If that rejection is lost, a lookup must [fence the copy out](crate::gateway::fencing) before the approval is requested.
+//! If that rejection is lost, a lookup must [fence the send out](crate::gateway::fencing) before the approval is requested.
 use super::Step;
 use crate::{
     gateway::state::{Gateway, calls::GuardRecord},
@@ -42,7 +42,7 @@ fn with_fields(command: &Json, of_guard: &Json) -> Json {
 }
 
 impl State {
-    /// Whether policy holds a copy that is about to start. The start charges any budget, which changes the answer.
+    /// Whether policy holds a send that is about to start. The start charges any budget, which changes the answer.
     pub(super) fn is_held_at_guard(&self, step: &Step<'_>, operation: &Operation) -> bool {
         self.gateway.guard_record(operation.id).is_some_and(|record| {
             let requirements = self.requirements_before_guard(operation, step.run);
@@ -51,8 +51,8 @@ impl State {
         })
     }
 
-    /// Records the terms of a copy that has started. `operation` is from before that.
-    pub(super) fn record_guarded_copy(&mut self, operation: &Operation, is_held: bool) {
+    /// Records the terms of a send that has started. `operation` is from before that.
+    pub(super) fn record_guarded_send(&mut self, operation: &Operation, is_held: bool) {
         let Some(record) = self.gateway.guard_record(operation.id) else { return };
         let is_resend = !operation.has_not_begun();
         let can_fence = !is_resend || record.can_fence || self.gateway.fencing(operation.id).is_some();
@@ -76,7 +76,7 @@ impl State {
         })
     }
 
-    /// Takes the demand with which a guard has rejected the latest copy. It is conclusive if no other copy can take
+    /// Takes the demand with which a guard has rejected the latest send. It is conclusive if no other send can take
     /// effect. Returns whether the operation may return to the queue.
     pub(in crate::gateway) fn take_demand(
         &mut self,
@@ -96,14 +96,14 @@ impl State {
             self.operations.give_up_approval(operation, apply, self.features(), self.log_ms);
         }
 
-        // With a larger lease, a resend can succeed, and that decides the outcome of every copy.
+        // With a larger lease, a resend can succeed, and that decides the outcome of every send.
         if is_conclusive || matches!(demand, GuardDemand::Lease(_)) {
             self.meet_demand(operation, demand);
         }
         is_conclusive
     }
 
-    /// The grant of a held copy requires approval everywhere, so its summary covers rows that no rule holds. The statement
+    /// The grant of a held send requires approval everywhere, so its summary covers rows that no rule holds. The statement
     /// must still name every scope that the route declares.
     fn needed_covers(&self, operation: &Operation, mut covers: Vec<Scope>) -> Vec<Scope> {
         let declares_none = self
@@ -204,7 +204,7 @@ impl Gateway {
 }
 
 impl Operations {
-    /// Ends the approval of a copy that has met further held changes, so that the next step requests one that includes them.
+    /// Ends the approval of a send that has met further held changes, so that the next step requests one that includes them.
     fn give_up_approval(
         &mut self,
         operation: &mut Operation,

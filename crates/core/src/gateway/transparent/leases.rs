@@ -104,7 +104,7 @@ impl State {
             entries.is_some_and(|entries| **entries == *write_set)
         });
         if let Some(lease) = current {
-            self.lessor.mark_reconnected(lease, &mut apply.rechecks);
+            self.lessor.note_reconnected(lease, &mut apply.rechecks);
             self.grant_waiters(apply);
             self.grant_despite_backlog(lease, apply);
             return Ok(lease);
@@ -123,7 +123,7 @@ impl State {
         if is_blocked {
             self.lessor.may_wait(arriving)?;
         }
-        self.lessor.mark_automatic(id, operation.id);
+        self.lessor.set_automatic(id, operation.id);
         self.gateway.update_write(operation.id, |record| record.progress.lease = Some(id));
         if is_blocked {
             self.add_waiter(tenant.clone(), run, request, None, apply);

@@ -249,7 +249,7 @@ impl State {
     ///
     /// 1. A step started an attempt, but its reply was lost and the gateway gave up. Its withdrawal names that attempt,
     ///    which proves that nothing was sent. Otherwise the write would become unknown.
-    /// 2. A step can be committed twice, or after its successor. Such a copy changes nothing. It gets the fence only
+    /// 2. A step can be committed twice, or after its successor. Such a send changes nothing. It gets the fence only
     ///    while its own attempt is running, because any other start would have no gateway waiting to send it.
     /// 3. A client retries at another replica while its first request is sending or waiting. Taking the operation over
     ///    would send it twice or lose its queue position, so the retry waits for the result.
@@ -297,11 +297,11 @@ impl State {
         }
         self.gateway.update_write(id, |record| record.next_step = write.step);
         // The gateway decides on a resend from the stored response, which it has not seen before the first step.
-        // A request without `check` would send a copy without the pin, or with another key.
-        let is_same_copy = write.check.is_some()
-            || !(self.gateway.has_pinned_copy(&operation) || operation.upstream_key.is_some());
+        // A request without `check` would be sent without the pin, or with another key.
+        let is_same_send = write.check.is_some()
+            || !(self.gateway.has_pinned_send(&operation) || operation.upstream_key.is_some());
         let may_start = operation.state == OperationState::Queued
-            || (write.operation.is_some() && is_same_copy && self.may_resend(&operation, apply.wall));
+            || (write.operation.is_some() && is_same_send && self.may_resend(&operation, apply.wall));
         if operation.state != OperationState::Unknown || may_start {
             if self.features().checks_objects() {
                 self.check_write(step, &operation, false).map(drop)?;
@@ -404,7 +404,7 @@ impl State {
         };
         let is_held = self.is_held_at_guard(step, operation);
         self.begin_attempt(step.context, operation.clone(), &start, Some(lease), apply)?;
-        self.record_guarded_copy(operation, is_held);
+        self.record_guarded_send(operation, is_held);
         if operation.has_not_begun() {
             self.record_check(step, id, check);
             self.record_job_write(step.run, write, operation);

@@ -35,12 +35,12 @@ fn positions_of_job(history: &History, pins: &[u64], upstream: Digest, database_
             own.limit_to(&first, true, database_of);
             own
         }
-        None => log.at_mark(upstream, u64::MAX, database_of),
+        None => log.at_cursor(upstream, u64::MAX, database_of),
     };
 
     // A replayed draft does not read again, although a later step may.
-    for mark in pins {
-        positions.limit_to(&log.at_mark(upstream, *mark, database_of), false, database_of);
+    for cursor in pins {
+        positions.limit_to(&log.at_cursor(upstream, *cursor, database_of), false, database_of);
     }
     positions
 }
@@ -64,11 +64,11 @@ impl State {
             );
         };
 
-        let last_mark = history.reads.last_mark();
+        let last_cursor = history.reads.last_cursor();
         let time = ReadTime {
             attempt: worker.attempt,
             serial: self.gateway.bases_mut().next_serial(run),
-            last_mark,
+            last_cursor,
         };
         self.jobs
             .change_history(&worker, |history| history.positions.record(upstream, read, time, database_of));
@@ -92,7 +92,7 @@ impl State {
             let positions = self
                 .gateway
                 .read_positions(run)
-                .map(|log| log.at_mark(upstream, u64::MAX, self.database_of()));
+                .map(|log| log.at_cursor(upstream, u64::MAX, self.database_of()));
             return Some((upstream, positions.unwrap_or_default(), Digest::of(&run)));
         };
         let writer = match &history.reads.tool {
@@ -116,7 +116,7 @@ impl State {
         let Some(((_, history), upstream)) = self.job_of(run).zip(write.positions_of.as_deref()) else {
             return Vec::new();
         };
-        let at = |mark| history.positions.at_mark(Digest::of(&upstream), mark, self.database_of());
+        let at = |cursor| history.positions.at_cursor(Digest::of(&upstream), cursor, self.database_of());
         self.pins_of(run, write).into_iter().map(at).filter(|it| !it.is_empty()).collect()
     }
 
@@ -133,7 +133,7 @@ impl State {
         }
 
         let sent = call.positions.as_ref()?;
-        let at = |mark: &u64| history.positions.at_mark(sent.upstream, *mark, self.database_of());
+        let at = |cursor: &u64| history.positions.at_cursor(sent.upstream, *cursor, self.database_of());
         let drafts: Vec<_> = history.reads.pins.values().map(at).collect();
         if drafts.is_empty() {
             return None;
@@ -185,7 +185,7 @@ impl State {
         }
 
         if operation.state == OperationState::Succeeded {
-            if check.bases.iter().all(|(_, basis)| !basis.copies.is_shared) {
+            if check.bases.iter().all(|(_, basis)| !basis.held_reads.is_shared) {
                 self.gateway.clear_rejected_bodies(check.run, &operation.resource);
             }
         } else if operation.result.as_ref().is_some_and(|it| it.status == Some(PRECONDITION_FAILED))
@@ -212,7 +212,7 @@ impl State {
 
     /// Keeps the positions from the arrival of a request, because a later read cannot have influenced its body.
     pub(super) fn capture_positions(&mut self, step: &Step<'_>, operation: &Operation) {
-        // Every copy of a write is checked against the same reads.
+        // Every send of a write is checked against the same reads.
         if !operation.has_not_begun() {
             return;
         }

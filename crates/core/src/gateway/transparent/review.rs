@@ -121,7 +121,7 @@ impl State {
         self.gateway.call(operation.id)?.reach.shown_state.filter(|_| !decision.beforehand)
     }
 
-    /// Rejects the first copy of an approved write if the fields that it alters have changed since they were shown.
+    /// Rejects the first send of an approved write if the fields that it alters have changed since they were shown.
     pub(super) fn check_as_approved(
         &mut self,
         step: &Step<'_>,

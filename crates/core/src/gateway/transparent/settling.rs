@@ -62,14 +62,14 @@ impl State {
                 let is_final = matches!(effect, Some(AttemptEffect::Written(written)) if written.is_final);
                 let is_pending =
                     matches!(effect, Some(AttemptEffect::Written(written)) if written.is_pending);
-                let has_other_copy = call.attempts.len() > 1 && !is_final;
+                let has_other_send = call.attempts.len() > 1 && !is_final;
                 if let Some(invocation) = call.invocation {
                     let owner = (&operation.tenant, record.run);
                     self.gateway.end_invocation(owner, invocation.reader, operation.state == Succeeded);
                 } else {
                     self.follow_guard_verdict(&operation, call);
                 }
-                self.end_write(&operation, record, (has_other_copy, is_pending), apply);
+                self.end_write(&operation, record, (has_other_send, is_pending), apply);
             }
             AwaitingApproval | Queued | _ => self.leave_write_queue(id, apply),
         }
@@ -92,20 +92,20 @@ impl State {
         &mut self,
         operation: &Operation,
         record: &WriteRecord,
-        (has_other_copy, is_pending): (bool, bool),
+        (has_other_send, is_pending): (bool, bool),
         apply: &mut ApplyContext,
     ) {
         let id = operation.id;
-        let other_copy_may_land = operation.state == Succeeded
+        let other_send_may_land = operation.state == Succeeded
             && operation.resolved_by.is_none()
-            && has_other_copy
+            && has_other_send
             && !record.creates()
             && (record.rules.settle_ms.is_some() || !record.rules.deduplicates)
             && !planted::has_write_bug(WriteBug::NoHoldAfterResend);
         if is_pending && operation.state == Succeeded && !record.creates() {
             // The upstream has only accepted the write, and could apply it over a later one.
             self.gateway.put_hold(operation, record, apply, self.log_ms, &mut self.deadlines);
-        } else if !other_copy_may_land {
+        } else if !other_send_may_land {
             self.gateway.writes_mut().remove_hold(id, &mut self.deadlines);
         } else if record.progress.sending_until_ms.is_some() {
             self.gateway.put_hold(operation, record, apply, self.log_ms, &mut self.deadlines);
@@ -124,7 +124,7 @@ impl State {
         self.end_retry(operation, record);
     }
 
-    /// Holds back overlapping writes until the latest copy of an unknown one has settled.
+    /// Holds back overlapping writes until the latest send of an unknown one has settled.
     pub(crate) fn hold_unknown(&mut self, id: OperationId, apply: &mut ApplyContext) {
         let operation = self.operations.get(id).filter(|it| it.state == Unknown && !it.is_settled);
         let Some((mut operation, record)) =
@@ -172,7 +172,7 @@ impl State {
         }
     }
 
-    /// Whether a repeatable write has settled and another has followed it. A further copy would be a second effect.
+    /// Whether a repeatable write has settled and another has followed it. A resend would be a second effect.
     pub(crate) fn is_overtaken(&self, id: OperationId) -> bool {
         let Some((call, record)) = self.gateway.call(id).zip(self.gateway.write_record(id)) else {
             return false;
@@ -212,7 +212,7 @@ impl State {
 }
 
 impl Gateway {
-    /// Records that the gateway has finished sending the latest copy. Returns whether that is news.
+    /// Records that the gateway has finished the latest send. Returns whether that is news.
     pub(crate) fn finish_sending(&mut self, id: OperationId) -> bool {
         let was_sending = self.write_record(id).is_some_and(|it| it.progress.sending_until_ms.is_some());
         self.update_write(id, |record| record.progress.sending_until_ms = None);

@@ -64,7 +64,7 @@ impl State {
         let is_stuck = self
             .operations
             .get(earlier.operation)
-            .is_some_and(|it| it.is_settled && self.gateway.has_pinned_copy(it));
+            .is_some_and(|it| it.is_settled && self.gateway.has_pinned_send(it));
         is_stuck || !self.gateway.versions().is_current(tenant, updated, earlier.ended_version)
     }
 

@@ -105,7 +105,7 @@ impl State {
         } else if is_spent {
             self.end_operation(operation, OperationState::Failed, None, apply);
         } else if entry.is_unwritten() {
-            // No copy can take effect, so the approval still holds for the next send. The exception is a conflict with
+            // No send can take effect, so the approval still holds for the next one. The exception is a conflict with
             // its read positions or its summary, which every later send would meet again.
             let is_outdated = (operation.read_positions.is_some() || operation.summary.is_some())
                 && entry.view.status == Some(PRECONDITION_FAILED);
@@ -139,7 +139,7 @@ impl State {
             });
             let moved = if is_stale { self.outdated_resource(&operation) } else { None };
             self.operations.supersede_approval_of(&operation, moved, apply, self.features(), self.log_ms);
-            self.mark_canceled(operation, CancelReason::Requested, None, apply);
+            self.set_canceled(operation, CancelReason::Requested, None, apply);
         }
     }
 

@@ -108,7 +108,7 @@ impl State {
         request: &UpdateHistory,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let found = context.subject.run.map(|run| self.strict_worker(run)).transpose()?.flatten();
+        let found = context.subject.run.map(|run| self.job_worker(run)).transpose()?.flatten();
         let Some((worker, history)) = found.filter(|(worker, _)| worker.job_id == id) else {
             return Err(Refusal::Job(id, JobRefusal::NotTaken));
         };
@@ -144,7 +144,7 @@ impl State {
                     self.note_step_end(&worker, number, end, apply);
                 }
             }
-            HistoryEvent::Mark(_) => update.mark = Some(self.mark_reads(&worker)),
+            HistoryEvent::Mark(_) => update.mark = Some(self.advance_cursor(&worker)),
             HistoryEvent::Repeat(step) => {
                 if !self.features().tolerates_retried_steps()
                     || self.jobs.history_of(&worker).repeated.contains_key(step)
@@ -186,9 +186,9 @@ impl State {
         }
     }
 
-    fn mark_reads(&mut self, worker: &Worker) -> u64 {
+    fn advance_cursor(&mut self, worker: &Worker) -> u64 {
         let bases = self.gateway.bases().of(worker.run).cloned();
-        self.jobs.change_history(worker, |history| history.reads.mark(bases.as_ref()))
+        self.jobs.change_history(worker, |history| history.reads.cursor(bases.as_ref()))
     }
 
     fn update_attention(
@@ -222,8 +222,8 @@ impl State {
     ) -> HistoryUpdate {
         let entry = self.jobs.history_of(worker).entry(number);
         if entry.is_draft() {
-            let mark = self.mark_reads(worker);
-            self.jobs.change_history(worker, |history| history.pin_draft(number, mark));
+            let cursor = self.advance_cursor(worker);
+            self.jobs.change_history(worker, |history| history.pin_draft(number, cursor));
             return HistoryUpdate::default();
         }
         if entry.view.is_finished || !entry.is_unwritten() {

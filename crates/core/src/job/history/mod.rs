@@ -1,4 +1,4 @@
-//! The history of a strict job. Only the worker knows whether two requests are one action, so it either names each
+//! The history of a job. Only the worker knows whether two requests are one action, so it either names each
 //! write in a step, or reads the history and then makes only new writes.
 //!
 //! A write to a guarded service is recorded by the worker, before it is sent and again with its outcome. A write that
@@ -24,7 +24,7 @@ use ringfence_protocol::{
     refusal::{HistoryRefusal, JobRefusal},
 };
 
-/// The attempt that holds a strict job.
+/// The attempt that holds a job.
 pub(crate) struct Worker {
     pub(crate) job_id: RunId,
     run: RunId,
@@ -44,12 +44,12 @@ impl Worker {
 }
 
 impl State {
-    /// Returns the attempt of a run that was created for the worker of a strict job, and `None` for any other run.
-    fn strict_worker(&self, run: RunId) -> Result<Option<(Worker, &History)>, Refusal> {
+    /// Returns the attempt of a run that was created for the worker of a job, and `None` for any other run.
+    fn job_worker(&self, run: RunId) -> Result<Option<(Worker, &History)>, Refusal> {
         let is_worker = |_: &RunId| !self.jobs.is_job_id(run);
         let Some(id) = self.jobs.job_id_of(run).filter(is_worker) else {
             // The job has ended and was archived.
-            return if is_worker(&run) && self.is_strict_job_run(run) {
+            return if is_worker(&run) && self.is_run_with_history(run) {
                 Err(Refusal::RunEnded(run))
             } else {
                 Ok(None)
@@ -81,17 +81,17 @@ impl State {
         Ok(Some((worker, history)))
     }
 
-    /// Returns the attempt of a run that holds a strict job.
+    /// Returns the attempt of a run that holds a job.
     pub(crate) fn job_of(&self, run: RunId) -> Option<(Worker, &History)> {
         if !self.features().attributes_runs_to_jobs() {
             return None;
         }
-        self.strict_worker(run).ok()?
+        self.job_worker(run).ok()?
     }
 
-    /// Keeps a strict job from finishing while one of its writes is lost, or may be missing without its worker's knowledge.
+    /// Keeps a job from finishing while one of its writes is lost, or may be missing without its worker's knowledge.
     pub(super) fn check_history_complete(&self, run: RunId, pauses: bool) -> Result<(), Refusal> {
-        let Some((worker, history)) = self.strict_worker(run)? else { return Ok(()) };
+        let Some((worker, history)) = self.job_worker(run)? else { return Ok(()) };
         history.check_may_continue(&worker).map_err(|refusal| worker.reject(refusal))?;
 
         // A resumed attempt was shown the unknown writes of earlier ones, and has seen the errors of its own.
@@ -142,7 +142,7 @@ impl History {
         if !worker.is_resumed && !self.calls.is_empty() {
             return Err(HistoryRefusal::Mixed);
         }
-        // A delayed copy of the request must not acknowledge a loss that was found since.
+        // A delayed send of the request must not acknowledge a loss that was found since.
         if !worker.is_resumed {
             (self.is_resumed, self.loss) = (true, None);
         }

@@ -1,4 +1,4 @@
-//! The operations of a strict job. The cluster sees these itself, so the rules also hold for a worker without an SDK.
+//! The operations of a job. The cluster sees these itself, so the rules also hold for a worker without an SDK.
 use super::Worker;
 use crate::{
     access::RequestContext,
@@ -93,13 +93,13 @@ impl History {
 }
 
 impl State {
-    /// Keeps a strict worker from getting any further lease that permits a write.
+    /// Keeps a worker from getting any further lease that permits a write.
     pub(crate) fn check_job_lease<'a>(
         &self,
         run: RunId,
         mut entries: impl Iterator<Item = &'a WriteSetEntry>,
     ) -> Result<(), Refusal> {
-        let Some((worker, _)) = self.strict_worker(run)? else { return Ok(()) };
+        let Some((worker, _)) = self.job_worker(run)? else { return Ok(()) };
         let only_reads =
             |entry: &WriteSetEntry| matches!(entry.actions.list(), Some([only]) if only.as_str() == READ);
 
@@ -109,7 +109,7 @@ impl State {
         }
     }
 
-    /// Checks a claim before it can reach an approver. Returns `None` unless it is for a write of a strict job.
+    /// Checks a claim before it can reach an approver. Returns `None` unless it is for a write of a job.
     pub(crate) fn check_job_claim(
         &self,
         context: &RequestContext,
@@ -117,7 +117,7 @@ impl State {
         request: &CreateOperation,
     ) -> Result<Option<JobClaim>, Refusal> {
         let Some(run) = context.subject.run else { return Ok(None) };
-        let Some((worker, history)) = self.strict_worker(run)? else { return Ok(None) };
+        let Some((worker, history)) = self.job_worker(run)? else { return Ok(None) };
         let is_gateway = request_line(request.command.as_ref()).is_some();
         if is_gateway && request.action.as_str() == READ {
             return Ok(None);
@@ -201,7 +201,7 @@ impl State {
     /// Checks that a run may send an operation now. A request that waited at the gateway can outlast its step, and the
     /// job has then been told that it is not done.
     pub(crate) fn check_job_start(&self, run: RunId, operation: &Operation) -> Result<(), Refusal> {
-        let Some((worker, history)) = self.strict_worker(run)? else { return Ok(()) };
+        let Some((worker, history)) = self.job_worker(run)? else { return Ok(()) };
         let is_read = self.is_gateway_call(operation.id) && operation.action.as_str() == READ;
 
         let entry = history.operations.get(&operation.id).map(|number| history.entry(*number));
@@ -317,7 +317,7 @@ impl State {
         };
         if let Some(operation) = operation.filter(|it| it.has_not_begun() && is_own(it)).cloned() {
             self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
-            self.mark_canceled(operation.as_ref().clone(), CancelReason::Requested, None, apply);
+            self.set_canceled(operation.as_ref().clone(), CancelReason::Requested, None, apply);
         }
     }
 }

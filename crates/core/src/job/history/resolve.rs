@@ -31,7 +31,7 @@ impl History {
 
             // A write that this attempt has sent again can still be settled by the next one's lookup.
             let is_own = entry.view.attempt == attempt;
-            let has_survived = entry.quiet_at_ms.is_some() && (!is_own || entry.has_earlier_copy);
+            let has_survived = entry.quiet_at_ms.is_some() && (!is_own || entry.has_earlier_send);
             if is_unknown && !self.is_resumed && (has_survived || entry.unguarded.is_some()) {
                 unsettled = unsettled.or_else(|| Some(entry.label()));
             }
@@ -132,7 +132,7 @@ impl State {
         resolution: ResolveStep,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        // Without a key, a delayed copy could make a step run again that has run again already.
+        // Without a key, a delayed send could make a step run again that has run again already.
         context.key.as_ref().ok_or(OperationRefusal::KeyMissing)?;
         let id = self.jobs.latest_id(context.subject.tenant()?, id);
         self.check_may_resolve(context, id)?;
@@ -210,7 +210,7 @@ impl State {
         Ok(entry.view.number)
     }
 
-    /// Evidence that a write has had no effect is worthless while a copy of it is on its way.
+    /// Evidence that a write has had no effect is worthless while a send of it is on its way.
     fn wait_before_resolving_ms(&self, entry: &Entry, outcome: StepResolution, wall: Timestamp) -> u64 {
         if entry.view.outcome != HistoryOutcome::Unknown || entry.unguarded == Some(CallState::Interrupted) {
             return 0;

@@ -38,11 +38,11 @@ impl Entry {
 
 impl History {
     /// A draft that is not rerunnable binds only the attempts that replay it. Its own may draft again under another name.
-    pub(super) fn pin_draft(&mut self, number: u64, mark: u64) {
+    pub(super) fn pin_draft(&mut self, number: u64, cursor: u64) {
         let entry = self.entry_mut(number);
-        entry.pin = (mark > 0).then_some(mark);
-        if mark > 0 && entry.is_rerunnable {
-            self.reads.pins.insert(number, mark);
+        entry.pin = (cursor > 0).then_some(cursor);
+        if cursor > 0 && entry.is_rerunnable {
+            self.reads.pins.insert(number, cursor);
         }
     }
 

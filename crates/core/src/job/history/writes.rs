@@ -66,7 +66,7 @@ impl History {
         // A write that is done is only replayed, and an operation is recorded when it is claimed.
         let entry = self.entry_mut(number);
         if send.target.is_some() && entry.view.outcome != HistoryOutcome::Done {
-            (entry.has_earlier_copy, entry.may_redo) = (entry.view.outcome == HistoryOutcome::Unknown, false);
+            (entry.has_earlier_send, entry.may_redo) = (entry.view.outcome == HistoryOutcome::Unknown, false);
 
             let view = &mut entry.view;
             view.target.clone_from(&send.target);
@@ -166,9 +166,9 @@ impl History {
 
         entry.view.outcome = match (finding.kind, entry.view.outcome) {
             (FindingKind::Done, NotDone | Unknown) => Done,
-            // The stored failure also answers any copy that is still on its way.
+            // The stored failure also answers any send that is still on its way.
             (FindingKind::Spent, NotDone | Unknown) if is_latest => NotDone,
-            (FindingKind::Rejected, Unknown) if is_latest && !entry.has_earlier_copy => NotDone,
+            (FindingKind::Rejected, Unknown) if is_latest && !entry.has_earlier_send => NotDone,
             // A lookup fences out only earlier attempts. This attempt's own request can still arrive.
             (FindingKind::Absent, Unknown) if is_latest && entry.view.attempt < worker.attempt => NotDone,
             (FindingKind::Lost, Done) if is_latest => Lost,

@@ -8,7 +8,7 @@ use ringfence_protocol::{OperationId, RunId, Tenant, api::HistoryOutcome};
 use serde::{Deserialize, Serialize};
 
 /// Stands for an unknown time of archiving, which stops all expiry until the job has been archived again.
-pub(crate) const RENEW_NOW: u64 = 0;
+pub(crate) const REFRESH_NOW: u64 = 0;
 
 /// The parts of an archived job that have arrived so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +18,7 @@ pub(super) struct Loading {
     pub(super) until_ms: u64,
 }
 
-/// A set of jobs, with a log time for each archived one. That is the time at which it was archived, or [`RENEW_NOW`].
+/// A set of jobs, with a log time for each archived one. That is the time at which it was archived, or [`REFRESH_NOW`].
 /// In an old log, it can be the end of the job's retention, at which the job leaves the set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobSet {
@@ -71,7 +71,7 @@ pub(crate) struct JobIndex {
     /// Includes the jobs that have expired after a pause for approvals.
     pub(super) paused: JobSet,
     pub(super) stuck: JobSet,
-    /// The ended runs of strict jobs, by eviction time. Their volume must not displace other runs.
+    /// The ended runs of jobs, by eviction time. Their volume must not displace other runs.
     pub(super) ended_runs: OrdSet<(u64, RunId)>,
     /// By the key of the job.
     pub(super) loading: OrdMap<Digest, Loading>,

@@ -1,7 +1,7 @@
 //! The changes of the [index](super::index) as jobs open, pause, leave memory and return.
 use super::{
     Jobs,
-    index::{JobIndex, RENEW_NOW},
+    index::{JobIndex, REFRESH_NOW},
 };
 use crate::{limits, stored::digest::Digest};
 use alloc::vec::Vec;
@@ -41,17 +41,17 @@ impl Jobs {
     }
 
     /// Makes the leader load every archived job that is paused or stuck, and archive it again.
-    pub(crate) fn renew_kept(&mut self) {
+    pub(crate) fn refresh_kept(&mut self) {
         for set in [&mut self.index.paused, &mut self.index.stuck] {
             for (_, id) in &core::mem::take(&mut set.deadlines) {
                 if let Some((tenant, _)) = set.members.remove(id) {
-                    set.insert(*id, tenant, Some(RENEW_NOW));
+                    set.insert(*id, tenant, Some(REFRESH_NOW));
                 }
             }
         }
     }
 
-    pub(crate) const fn mark_archive_used(&mut self) {
+    pub(crate) const fn note_archive_used(&mut self) {
         self.index.has_archived = true;
     }
 

@@ -60,7 +60,7 @@ impl Jobs {
         self.records.get(id)
     }
 
-    /// Returns the history of a strict job by its current ID.
+    /// Returns the history of a job by its current ID.
     pub(crate) fn history(&self, id: RunId) -> Option<&History> {
         self.records.history(id)
     }

@@ -1,12 +1,12 @@
-//! The reads of a strict job, which outlast its attempts.
+//! The reads of a job, which outlast its attempts.
 //!
-//! A job's bases pass from run to run, so their serials rise through all attempts. A *mark* is such a serial. Setting
+//! A job's bases pass from run to run, so their serials rise through all attempts. A *cursor* is such a serial. Setting
 //! one saves the reads since the last, which a later read of the same object would otherwise replace.
 use crate::{
     collections::{OrdMap, OrdSet},
     gateway::state::{
         bases::{Basis, BasisKey, RunBases, bytes_of},
-        copies::Copies,
+        held_reads::HeldReads,
     },
 };
 use alloc::{string::String, sync::Arc, vec::Vec};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct ToolView {
     pub(crate) step: ringfence_protocol::Reason,
     pub(crate) conversation: String,
-    /// The marks between which its conversation has read, and those of the conversation that first made the call.
+    /// The cursors between which its conversation has read, and those of the conversation that first made the call.
     pub(crate) windows: [Vec<(u64, u64)>; 2],
 }
 
@@ -30,8 +30,8 @@ pub(crate) struct JobReads {
     /// The saved reads of each object, oldest first.
     saved: OrdMap<Arc<str>, Vec<Basis>>,
     saved_bytes: u64,
-    last_mark: u64,
-    /// Stands in for the reads that were evicted before a mark.
+    last_cursor: u64,
+    /// Stands in for the reads that were evicted before a cursor.
     pub(crate) evicted: Option<Basis>,
     /// Whether the job needs every read reported, because it tells those of its conversations apart.
     pub(crate) has_windows: bool,
@@ -47,19 +47,19 @@ impl JobReads {
         self.saved_bytes + self.parked.bytes() as u64
     }
 
-    pub(crate) const fn last_mark(&self) -> u64 {
-        self.last_mark
+    pub(crate) const fn last_cursor(&self) -> u64 {
+        self.last_cursor
     }
 
-    pub(crate) fn mark(&mut self, bases: Option<&RunBases>) -> u64 {
-        let Some(bases) = bases else { return self.last_mark };
-        for (key, basis) in bases.reads_after(self.last_mark) {
+    pub(crate) fn cursor(&mut self, bases: Option<&RunBases>) -> u64 {
+        let Some(bases) = bases else { return self.last_cursor };
+        for (key, basis) in bases.reads_after(self.last_cursor) {
             let BasisKey::Object(path, _) = key else { continue };
             self.saved_bytes += bytes_of(key, basis) as u64;
             self.saved.get_or_default(path).push(Basis {
                 is_rejected: false,
                 follows_conflict: false,
-                copies: Copies::default(),
+                held_reads: HeldReads::default(),
                 ..basis.clone()
             });
         }
@@ -67,8 +67,8 @@ impl JobReads {
         if self.evicted.is_none() {
             self.evicted = bases.evicted.clone().filter(|guess| guess.read_version.is_some());
         }
-        self.last_mark = bases.last_serial();
-        self.last_mark
+        self.last_cursor = bases.last_serial();
+        self.last_cursor
     }
 
     pub(crate) fn of_object(&self, path: &str) -> &[Basis] {

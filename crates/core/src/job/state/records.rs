@@ -27,7 +27,7 @@ pub(crate) struct Entry {
     pub(crate) arguments: Option<Fingerprint>,
     pub(crate) result: Option<String>,
     /// Whether a request before the latest may still take effect.
-    pub(crate) has_earlier_copy: bool,
+    pub(crate) has_earlier_send: bool,
     /// Whether the key can never have an effect, so that the step needs a new entry.
     pub(crate) is_spent: bool,
     /// Whether the assigner has asked for the write to be made again if it is lost.
@@ -35,7 +35,7 @@ pub(crate) struct Entry {
     /// The log time until which a gateway may report the outcome.
     pub(crate) report_by_ms: u64,
     pub(crate) is_rerunnable: bool,
-    /// The mark up to which the step's result can depend on the job's reads.
+    /// The cursor up to which the step's result can depend on the job's reads.
     pub(crate) pin: Option<u64>,
     /// The version with which the write was last rejected as stale.
     pub(crate) stale_condition: Option<Digest>,
@@ -282,7 +282,7 @@ pub(crate) struct JobRecord {
     pub(crate) attempts: Vec<JobAttempt>,
     /// Set if the job is strict.
     pub(crate) history: Option<Arc<History>>,
-    /// The log time until which a strict job that has ended stays in memory.
+    /// The log time until which a job that has ended stays in memory.
     pub(crate) retained_until_ms: Option<u64>,
     pub(crate) is_finished: bool,
     /// The member of its pool that the job got with its first attempt. Its history has written there, so it never changes.
@@ -297,7 +297,7 @@ pub(crate) struct JobRecords {
     records: OrdMap<RunId, JobRecord>,
     /// The job and entry that follow each unfinished operation. A business key can give several the same one.
     pub(super) followers: OrdMap<OperationId, Vec<(Digest, u64)>>,
-    /// Finished strict jobs, by the end of their retention.
+    /// Finished jobs, by the end of their retention.
     finished: OrdSet<(u64, RunId)>,
     /// Canceled and expired ones. They can be assigned again, so they are never dropped early.
     abandoned: OrdSet<(u64, RunId)>,
@@ -315,7 +315,7 @@ impl JobRecords {
         self.records.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Returns the canceled and expired strict jobs in memory, starting with the one that ended last.
+    /// Returns the canceled and expired jobs in memory, starting with the one that ended last.
     pub(crate) fn ended_unfinished(&self) -> impl Iterator<Item = RunId> {
         self.abandoned.iter_backwards().map(|(_, id)| *id)
     }
@@ -348,7 +348,7 @@ impl JobRecords {
         Some(record)
     }
 
-    /// Returns the next strict job to archive, and the log time at which that is due.
+    /// Returns the next job to archive, and the log time at which that is due.
     pub(crate) fn next_to_archive(&self, log_ms: u64) -> Option<(u64, RunId)> {
         let are_many = self.finished.len() + self.abandoned.len() > limits::recent_jobs();
         let next_of = |queue: &OrdSet<(u64, RunId)>, bytes| {

@@ -25,7 +25,7 @@ impl Jobs {
         }
     }
 
-    pub(crate) fn mark_wait_taken(&mut self, id: RunId) {
+    pub(crate) fn note_wait_taken(&mut self, id: RunId) {
         if let Some(wait) = self.waits.get_mut(&id) {
             wait.is_taken = true;
         }

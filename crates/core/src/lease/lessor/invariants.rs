@@ -158,7 +158,7 @@ impl Lessor {
         }
         let is_over = |lease: LeaseId| !self.is_waiting(lease) && !self.is_held(lease);
         if let Some((lease, _)) = self.automatic.iter().find(|(lease, _)| is_over(**lease)) {
-            return Err(format!("{lease} is marked as automatic, but is neither held nor waiting"));
+            return Err(format!("{lease} is recorded as automatic, but is neither held nor waiting"));
         }
         if let Some(lease) = self.uncollected.iter().find(|lease| !self.is_held(**lease)) {
             return Err(format!("{lease} awaits its collection, but is not held"));

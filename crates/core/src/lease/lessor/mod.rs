@@ -303,7 +303,7 @@ impl Lessor {
     pub(crate) fn retain(&mut self, ended: &EndedLease, is_in_doubt: bool) {
         if is_in_doubt && let Some(of_tenant) = self.tenants.get_mut(&ended.tenant) {
             for entry in &*ended.write_set {
-                of_tenant.index.mark_in_doubt(&entry.scope, ended.id);
+                of_tenant.index.set_in_doubt(&entry.scope, ended.id);
             }
         }
 
@@ -317,8 +317,8 @@ impl Lessor {
         self.ended_leases.insert(ended.retain_until_ms, ended.id, class);
     }
 
-    /// Marks a lease that is about to be granted or queued as one that the cluster releases itself.
-    pub(crate) fn mark_automatic(&mut self, lease: LeaseId, operation: OperationId) {
+    /// Records a lease that is about to be granted or queued as one that the cluster releases itself.
+    pub(crate) fn set_automatic(&mut self, lease: LeaseId, operation: OperationId) {
         self.automatic.insert(lease, operation);
     }
 }

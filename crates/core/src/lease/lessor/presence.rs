@@ -34,7 +34,7 @@ impl Lessor {
         }
     }
 
-    pub(crate) fn mark_disconnected(&mut self, lease: LeaseId) {
+    pub(crate) fn note_disconnected(&mut self, lease: LeaseId) {
         // The closed connection may be one of two. The node of the other would not report the waiter again.
         if !self.is_reported_connected(lease)
             && let Some(waiter) = self.waiters.get_mut(&lease)
@@ -43,8 +43,8 @@ impl Lessor {
         }
     }
 
-    /// Marks a waiter as reconnected and schedules a recheck, because it may have been unblocked meanwhile.
-    pub(crate) fn mark_reconnected(&mut self, lease: LeaseId, rechecks: &mut Rechecks) {
+    /// Records a waiter as reconnected and schedules a recheck, because it may have been unblocked meanwhile.
+    pub(crate) fn note_reconnected(&mut self, lease: LeaseId, rechecks: &mut Rechecks) {
         if self.waiters.get(&lease).is_some_and(|waiter| waiter.is_absent)
             && let Some(waiter) = self.waiters.get_mut(&lease)
         {
@@ -77,7 +77,7 @@ impl Lessor {
     ) -> Result<Vec<LeaseId>, Refusal> {
         let id = report.reporter;
         let latest = self.presence.reporter(id).map(|reporter| reporter.sequence);
-        // Changes apply only on top of the report before them, and a delayed copy must not undo later ones.
+        // Changes apply only on top of the report before them, and a delayed send must not undo later ones.
         let is_in_order = if report.is_complete {
             latest < Some(report.sequence)
         } else {
@@ -118,7 +118,7 @@ impl Lessor {
             let grace_ms = if is_batched { limits::NODE_FAILURE_GRACE_MS } else { 0 };
             let until_ms = context.now.log_ms.saturating_add(grace_ms);
             self.follow_reports(lease, until_ms, context);
-            self.mark_disconnected(lease);
+            self.note_disconnected(lease);
         }
         self.presence.remove_reporter(id);
         waiters
@@ -140,10 +140,10 @@ impl Lessor {
         // The deadline of the reporting node covers the waiter.
         self.set_keepalive_deadline(lease, u64::MAX, context.deadlines);
         if self.is_reported_connected(lease) {
-            self.mark_reconnected(lease, context.rechecks);
+            self.note_reconnected(lease, context.rechecks);
             Reported::Connected
         } else {
-            self.mark_disconnected(lease);
+            self.note_disconnected(lease);
             Reported::Disconnected
         }
     }

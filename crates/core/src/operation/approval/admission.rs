@@ -104,7 +104,7 @@ impl State {
     pub(crate) fn cancel_admission(&mut self, run: RunId, apply: &mut ApplyContext) {
         if let Some(operation) = self.take_admission(run) {
             self.operations.supersede_approval_of(&operation, None, apply, self.features(), self.log_ms);
-            self.mark_canceled(operation, CancelReason::RunEnded, None, apply);
+            self.set_canceled(operation, CancelReason::RunEnded, None, apply);
         }
     }
 

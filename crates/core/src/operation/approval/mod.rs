@@ -161,7 +161,7 @@ impl State {
             self.features(),
             self.log_ms,
         );
-        self.mark_canceled(operation, CancelReason::ApprovalDenied, Some(reason.as_str()), apply);
+        self.set_canceled(operation, CancelReason::ApprovalDenied, Some(reason.as_str()), apply);
         Ok(id)
     }
 
@@ -240,7 +240,7 @@ impl State {
             about.filter(|operation| operation.approval == Some(id) && operation.has_not_begun())
         {
             self.note_unapproved(&operation);
-            self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalExpired, None, apply);
+            self.set_canceled(operation.as_ref().clone(), CancelReason::ApprovalExpired, None, apply);
         }
     }
 }

@@ -8,7 +8,7 @@ use ringfence_protocol::{
     gateway::OperationKind,
 };
 
-/// The item with which a guard marks the read positions of a write that disregards the independent columns.
+/// The item with which a guard flags the read positions of a write that disregards the independent columns.
 const DISREGARDS_INDEPENDENT: &str = "disregards=independent";
 
 /// Returns whether the guard is going to reject `operation`, whose resource has had this change.

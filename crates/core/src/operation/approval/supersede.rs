@@ -108,7 +108,7 @@ impl State {
             .filter(|operation| operation.approval == Some(approval) && operation.has_not_begun());
         // A frozen operation cannot ask again. The end of the freeze starts its time again.
         if let Some(operation) = waits.filter(|it| self.freezes.of_operation(it).is_none()).cloned() {
-            self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalSuperseded, None, apply);
+            self.set_canceled(operation.as_ref().clone(), CancelReason::ApprovalSuperseded, None, apply);
         }
     }
 }
@@ -153,7 +153,7 @@ impl Operations {
         waiting.filter_map(seen).collect()
     }
 
-    /// Marks an operation's open approval as superseded.
+    /// Records an operation's open approval as superseded.
     pub(crate) fn supersede_approval_of(
         &mut self,
         operation: &Operation,

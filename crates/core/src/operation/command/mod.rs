@@ -43,9 +43,9 @@ pub enum OperationRequest {
         /// The operation to cancel.
         operation: OperationId,
     },
-    /// Marks an operation's outcome as unknown.
+    /// Records an operation's outcome as unknown.
     Doubt {
-        /// The operation to mark.
+        /// The operation.
         operation: OperationId,
         /// Details that may help to resolve it.
         doubt: DoubtOperation,

@@ -79,7 +79,7 @@ impl State {
         if call.needs_approval {
             requirements.approval = ApprovalRule::PerOperation;
         }
-        // The guard enforces the approval of this copy, and names what it must include.
+        // The guard enforces the approval of this send, and names what it must include.
         if call.guard.as_ref().is_some_and(|guard| guard.asks_first) {
             requirements.approval = ApprovalRule::None;
         }

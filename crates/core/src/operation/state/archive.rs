@@ -50,7 +50,7 @@ pub(crate) struct Archive {
     order: OrdSet<(u64, u64, OperationId)>,
     /// Approvals by operation. Each is retained as long as its operation.
     approvals: OrdMap<OperationId, ApprovalId>,
-    /// Operations by key. `None` marks the retired key of an evicted operation.
+    /// Operations by key. `None` indicates the retired key of an evicted operation.
     keys: OrdMap<KeyId, Option<OperationId>>,
     business: OrdMap<Digest, OperationId>,
     /// Retired keys, ordered by retirement time.

@@ -64,7 +64,7 @@ impl ArchiveCache {
         self.remove(number)
     }
 
-    pub(super) fn mark_uncached(&mut self, number: u64) {
+    pub(super) fn note_uncached(&mut self, number: u64) {
         let Range { start, end } = self.uncached;
         self.uncached = if start < end { start.min(number)..end.max(number + 1) } else { number..number + 1 };
     }

@@ -157,7 +157,7 @@ impl Operations {
     pub(crate) fn uncache(&mut self, entry: &ArchiveEntry, is_retained: bool, now_ms: u64) {
         let number = entry.summary.number;
         if is_retained && self.records.archive.on_disk(number) > 0 {
-            self.archive_cache.mark_uncached(number);
+            self.archive_cache.note_uncached(number);
         } else {
             entry.own_keys().for_each(|key| self.records.archive.retire(key, now_ms));
         }

@@ -1,4 +1,4 @@
-//! The rules of a strict job's history, for writes that its worker reports.
+//! The rules of a job's history, for writes that its worker reports.
 use super::*;
 
 #[test]
@@ -48,7 +48,7 @@ fn an_unknown_write_keeps_its_key_and_its_target() {
 }
 
 #[test]
-fn a_write_is_not_done_only_if_no_copy_can_still_arrive() {
+fn a_write_is_not_done_only_if_no_send_can_still_arrive() {
     let mut job = Job::taken();
     assert_eq!(job.step("pay", None, Some("rejected")).outcome, HistoryOutcome::NotDone);
     let outdated = job.step("pay", None, Some("absent"));

@@ -1,6 +1,6 @@
 //! A job stays one thing across its pauses, its IDs, the archive's retention and a restore.
 use super::*;
-use ringfence_core::{JobRenewal, Restore, Retention};
+use ringfence_core::{JobRefresh, Restore, Retention};
 use ringfence_protocol::{Timestamp, api::JobState, id::Incarnation};
 
 impl Job {
@@ -20,11 +20,11 @@ impl Job {
     }
 
     /// Moves the job to the end of the archive, as the leader does.
-    fn renew(&mut self) {
-        let id = self.world.state.job_to_renew().unwrap();
+    fn refresh(&mut self) {
+        let id = self.world.state.job_to_refresh().unwrap();
         let lookup = self.lookup(vec![id.into()]);
         let request =
-            |part| Request::RenewArchivedJob(Box::new(JobRenewal { id, lookup: lookup.clone(), part }));
+            |part| Request::RefreshArchivedJob(Box::new(JobRefresh { id, lookup: lookup.clone(), part }));
         let reply = self.world.apply(request(None)).reply;
         let Err(Refusal::Job(_, JobRefusal::Archived(_, numbers))) = reply else { panic!("{reply:?}") };
         for number in numbers {
@@ -32,7 +32,7 @@ impl Job {
             self.world.apply(request(Some((number, bytes)))).reply.unwrap();
         }
         self.tick(1);
-        assert_eq!(self.world.state.job_to_renew(), None);
+        assert_eq!(self.world.state.job_to_refresh(), None);
     }
 
     fn assert_continues(&mut self) {
@@ -98,8 +98,8 @@ fn the_end_of_a_late_delivery_does_not_cancel_the_job_but_a_revocation_does() {
 }
 
 #[test]
-fn a_paused_job_outlives_the_retention_whether_or_not_the_leader_renews_it() {
-    for (level, renews) in
+fn a_paused_job_outlives_the_retention_whether_or_not_the_leader_refreshes_it() {
+    for (level, refreshes) in
         [level::JOBS, level::JOB_IDENTITY].into_iter().flat_map(|it| [(it, false), (it, true)])
     {
         let mut job = Job::paused_at(level);
@@ -107,8 +107,8 @@ fn a_paused_job_outlives_the_retention_whether_or_not_the_leader_renews_it() {
         job.world.apply(Request::RaiseLevel(level::JOB_IDENTITY));
         for _ in 0..3 {
             job.tick(8 * DAY_MS);
-            if renews {
-                job.renew();
+            if refreshes {
+                job.refresh();
             }
             assert_eq!(job.world.state.job_counts().paused, 1);
             assert!(job.world.state.missing_job_key(job.id).is_some(), "it takes no memory");
@@ -131,7 +131,7 @@ fn a_stuck_job_stays_listed_until_it_is_canceled() {
     job.cancel(job.id, true).unwrap();
     job.archive();
     job.tick(31 * DAY_MS);
-    assert_eq!((job.world.state.job_counts().stuck, job.world.state.job_to_renew()), (0, None));
+    assert_eq!((job.world.state.job_counts().stuck, job.world.state.job_to_refresh()), (0, None));
     assert_eq!(job.assign(false), Err(JobRefusal::Retired));
 }
 

@@ -1,4 +1,4 @@
-//! Strict jobs, with a worker and a node that the tests stand in for.
+//! Jobs, with a worker and a node that the tests stand in for.
 use crate::world::{World, entry, key};
 use ringfence_core::{
     Actor, ArchiveLookup, ArchiveRecord, ArchivedJob, ClientRequest, ExpiredEntries, JobRequest, LookupKey,
@@ -6,7 +6,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId,
-    api::{AssignedJob, AttentionCause, HistoryEntry, HistoryOutcome, HistoryUpdate},
+    api::{AttentionCause, HistoryEntry, HistoryOutcome, HistoryUpdate, JobDetails},
     refusal::{HistoryRefusal, JobRefusal},
 };
 use serde_json::{Value, from_value, json};
@@ -99,7 +99,7 @@ impl Job {
         }
     }
 
-    fn view(&self) -> AssignedJob {
+    fn view(&self) -> JobDetails {
         self.world.state.read_job(&self.world.state.subject(&self.planner).unwrap(), self.id).unwrap()
     }
 

@@ -163,7 +163,7 @@ impl Model {
         Ok(self.becomes(place, OperationState::Succeeded))
     }
 
-    /// Marks the running operations of an ended lease as unknown, whatever the end reason.
+    /// Records the running operations of an ended lease as unknown, whatever the end reason.
     pub(super) fn lose(&mut self, lease: u128) {
         let under = |work: &Work| {
             work.state == OperationState::Running && work.executor.is_some_and(|(_, under)| under == lease)

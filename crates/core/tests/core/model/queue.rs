@@ -117,7 +117,7 @@ impl Model {
         }
     }
 
-    /// Marks these waiters as disconnected.
+    /// Records these waiters as disconnected.
     pub(crate) fn step_away(&mut self, ids: &[u128]) {
         for lease in self.leases.iter_mut().filter(|lease| ids.contains(&lease.id)) {
             if let Stage::Waiting { away, .. } = &mut lease.stage {
@@ -126,7 +126,7 @@ impl Model {
         }
     }
 
-    /// Marks these waiters as connected.
+    /// Records these waiters as connected.
     pub(crate) fn come_back(&mut self, ids: &[u128]) {
         for lease in self.leases.iter_mut().filter(|lease| ids.contains(&lease.id)) {
             if let Stage::Waiting { away, .. } = &mut lease.stage {

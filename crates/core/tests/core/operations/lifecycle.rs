@@ -239,7 +239,7 @@ fn ended_operation_is_evicted_and_its_key_never_runs_again() {
 }
 
 #[test]
-fn restore_marks_running_operations_unknown() {
+fn restore_records_running_operations_unknown() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let id = stage.claim(run, "k", deploy("a")).unwrap().id;

@@ -114,7 +114,7 @@ fn only_the_executor_requeues_and_may_do_so_after_losing_its_lease() {
 }
 
 #[test]
-fn delayed_copy_of_a_requeue_leaves_the_next_attempt_running() {
+fn delayed_send_of_a_requeue_leaves_the_next_attempt_running() {
     let mut stage = stage();
     let (run, id) = (Actor::Run(stage.run), stage.running().id);
     let request =

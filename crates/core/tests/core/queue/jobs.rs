@@ -106,7 +106,7 @@ fn no_waiter_comes_between_two_workers() {
 }
 
 #[test]
-fn a_delayed_copy_of_a_takeover_changes_nothing() {
+fn a_delayed_send_of_a_takeover_changes_nothing() {
     let mut stage = stage(0);
     let job = stage.assign();
     let first = stage.take_as(stage.planner, Some("first"), job).unwrap();

@@ -97,7 +97,7 @@ impl Stage {
         self.world.apply(Request::Attend(leases.to_vec())).events
     }
 
-    /// Marks these waiters as disconnected.
+    /// Records these waiters as disconnected.
     fn step_away(&mut self, leases: &[LeaseId]) -> Vec<Event> {
         self.world.apply(Request::Absent(leases.to_vec())).events
     }

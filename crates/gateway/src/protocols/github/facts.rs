@@ -55,11 +55,11 @@ declare_facts! {
     }
 }
 
-/// The mutations that set a state, so that a second copy changes nothing. Any other may make a new object.
+/// The mutations that set a state, so that a resend changes nothing. Any other may make a new object.
 const SETTING_MUTATIONS: &str = "addAssignees* addLabels* addProjectV2ItemById addReaction addStar addSubIssue addUpvote \
     archive* clear* close* convertPullRequest* delete* disable* enable* follow* link* lock* mark* merge* minimize* pin* \
     remove* reopen* replace* requestReviews* resolve* set* un* update*";
-/// The creates of which GitHub refuses a second copy.
+/// The creates of which GitHub refuses a resend.
 const UNIQUE_MUTATIONS: &str = "createCommitOnBranch createLabel createPullRequest createRef";
 const MAX_GRAPHQL_DEPTH: usize = 64;
 const MAX_GRAPHQL_TOKENS: usize = 100_000;
@@ -111,7 +111,7 @@ fn describe_post(path: &[&str], facts: &mut Facts) {
         ["branches", rest @ ..] if rest.contains(&"protection") && rest.last() != Some(&"rename") => {
             Fact::Setting
         }
-        // A second copy of these makes no second object.
+        // A resend of these makes no second object.
         ["pulls" | "labels" | "milestones" | "forks"]
         | ["git", "refs" | "blobs" | "trees"]
         | [.., "reactions"] => {

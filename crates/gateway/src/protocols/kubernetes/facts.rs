@@ -9,7 +9,7 @@ declare_facts! {
     routes {
         // The API server will not store the change.
         DryRun = "dry_run",
-        // The body is not a JSON Patch, so a second copy changes nothing more.
+        // The body is not a JSON Patch, so a resend changes nothing more.
         Merge = "merge",
         // The resource ID without the upstream's name.
         Object = "object",

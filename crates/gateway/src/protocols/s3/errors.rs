@@ -68,7 +68,7 @@ impl UpstreamErrors for S3 {
         if is_listed(REJECTED, &code) {
             return Some(AttemptOutcome::Failed);
         }
-        // The first copy has created the bucket.
+        // The first send has created the bucket.
         if is_resend && code == "BucketAlreadyOwnedByYou" {
             return Some(AttemptOutcome::Succeeded);
         }

@@ -28,7 +28,7 @@ pub(super) fn read(request: Request<'_>) -> Result<Facts, Problem> {
         ));
     }
 
-    // A store refuses a second copy of the request that creates a bucket.
+    // A store refuses a resend of the request that creates a bucket.
     facts.is_unique = request.method == Method::PUT && segments(request.path).len() == 1;
 
     // The prefix `a/b` also lists `a/bc`, so only `a` is known to contain the result.

@@ -1,7 +1,7 @@
 //! Stripe's objects are not compared. Its keys make a resend safe, and a deleted object can still be read.
 use super::Stripe;
 use crate::{
-    check::{FirstCopy, Found, Landing, Model, Reader, created, reader::json_of, routes},
+    check::{FirstSend, Found, Landing, Model, Reader, created, reader::json_of, routes},
     request::{Call, resource_id},
     response::Buffered,
 };
@@ -12,7 +12,7 @@ use tracing::debug;
 
 #[async_trait]
 impl Model for Stripe {
-    fn excludes_late_copies(&self, _call: &Call<'_>) -> bool {
+    fn excludes_late_sends(&self, _call: &Call<'_>) -> bool {
         true
     }
 
@@ -33,7 +33,7 @@ impl Model for Stripe {
         )
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
         let call = reader.call();
         if call.method != Method::DELETE {
             return routes::landing(reader, first).await;
@@ -41,11 +41,11 @@ impl Model for Stripe {
 
         let response = reader.read(Method::GET, call.path(), call.headers.clone()).await?;
         if json_of(&response)["deleted"] == true {
-            debug!("the lost deletion has landed: the object is marked as deleted");
+            debug!("the lost deletion has landed: the object is flagged as deleted");
             return Ok(Landing::Landed(response));
         }
 
-        debug!("the lost deletion stays open: the object is not marked as deleted");
+        debug!("the lost deletion stays open: the object is not flagged as deleted");
         Ok(Landing::Open)
     }
 }

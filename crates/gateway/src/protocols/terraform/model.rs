@@ -1,7 +1,7 @@
 //! A state is one object, whose content never recurs.
 use super::Terraform;
 use crate::{
-    check::{FirstCopy, Landing, Model, Reader, etag, routes, words},
+    check::{FirstSend, Landing, Model, Reader, etag, routes, words},
     request::Call,
 };
 use async_trait::async_trait;
@@ -18,7 +18,7 @@ impl Model for Terraform {
         Ok(CheckRules { extent: Extent::Object, ..routes::rules(call) })
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
         let call = reader.call();
         if call.body.length() == 0 {
             return routes::landing(reader, first).await;

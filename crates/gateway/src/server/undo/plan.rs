@@ -239,7 +239,7 @@ impl<'a> Undo<'a> {
             Problem::new(
                 ErrorCode::NotFound,
                 format!(
-                    "the run's records have no copy of {resource}; the plan marks the objects that have one"
+                    "the run's records have no copy of {resource}; the plan flags the objects that have one"
                 ),
             )
         };

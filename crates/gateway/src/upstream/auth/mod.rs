@@ -28,7 +28,7 @@ pub(super) trait Scheme: Send + Sync {
         false
     }
 
-    /// Whether the last attempt to renew the credential has failed, or is overdue.
+    /// Whether the last try to renew the credential has failed, or is overdue.
     fn is_failing(&self) -> bool {
         false
     }

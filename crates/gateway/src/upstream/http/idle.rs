@@ -14,7 +14,7 @@ const ASSUMED_TIMEOUT: Duration = Duration::from_secs(1);
 pub(in crate::upstream) enum Purpose {
     /// The request is sent again.
     Read,
-    /// The request is sent again, but the outcome is unknown unless that copy succeeds.
+    /// The request is sent again, but the outcome is unknown unless that send succeeds.
     ResendableWrite,
     /// A person may have to resolve the outcome.
     Write,

@@ -146,7 +146,7 @@ impl Http {
         let request = |credential: &Credential| {
             outgoing::build(call, method.clone(), target, headers.clone(), body.clone(), credential)
         };
-        // Such a request prepares a write, so a second copy could start another upload or take another lock.
+        // Such a request prepares a write, so a resend could start another upload or take another lock.
         let is_once = call.route.access == ReadAccess::Write && !method.is_idempotent();
         let send = async {
             if !is_once {

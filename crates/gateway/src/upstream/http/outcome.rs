@@ -54,7 +54,7 @@ pub(in crate::upstream) fn classify(
     }
     let problem = json_of(response);
     match problem["error"].as_str().and_then(|code| code.parse().ok()) {
-        // An earlier copy has committed, and the guard has not stored its response.
+        // An earlier send has committed, and the guard has not stored its response.
         Some(ErrorCode::AnswerTooLarge) if problem["state"] == "succeeded" => Succeeded,
         Some(ErrorCode::OutcomeUnknown | ErrorCode::OperationInProgress | ErrorCode::AnswerTooLarge) => {
             Unknown

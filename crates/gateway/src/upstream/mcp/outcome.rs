@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Names the member of the server's response that a stored body is. Without it, the body explains a failure.
 const MEMBER_HEADER: &str = "mcp-member";
-/// Marks a result that the configuration declares to have had no effect.
+/// Flags a result that the configuration declares to have had no effect.
 const REFUSAL_HEADER: &str = "mcp-refusal";
 /// The errors with which a server rejects a request before it runs a tool.
 const NOT_RUN: [i64; 7] = [

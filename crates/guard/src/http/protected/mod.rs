@@ -14,7 +14,7 @@ use super::{
     writer::{Agent, Caller},
 };
 use crate::{
-    Guard, Version, cluster::StartingGuard, postgres::agent_mark, telemetry::requests::count_rejection,
+    Guard, Version, cluster::StartingGuard, postgres::agent_tag, telemetry::requests::count_rejection,
 };
 use axum::extract::MatchedPath;
 use axum_core::{
@@ -143,12 +143,12 @@ impl ProtectLayer {
             let resource = self.resource_of_read(&head);
             let position = self.position_for(&head, resource.as_ref()).await?;
             let is_read = head.method.is_safe();
-            let is_marked = is_read && self.marks_read(&head).await?;
+            let is_tagged = is_read && self.tags_read(&head).await?;
             let version = self.version_of(resource, position.as_ref()).await;
             let request = Request::from_parts(head, body);
             let handler = Box::pin(async {
-                match (is_read, is_marked) {
-                    (true, true) => agent_mark::marked(read(request, version, inner)).await,
+                match (is_read, is_tagged) {
+                    (true, true) => agent_tag::tagged(read(request, version, inner)).await,
                     (true, false) => read(request, version, inner).await,
                     (false, _) => self.write(request, inner).await.unwrap_or_else(|rejection| rejection),
                 }
@@ -177,7 +177,7 @@ impl ProtectLayer {
     }
 
     /// Returns whether a read is an agent's, whose handler must then change no protected row.
-    async fn marks_read(&self, head: &Parts) -> Result<bool, Response> {
+    async fn tags_read(&self, head: &Parts) -> Result<bool, Response> {
         if self.is_unguarded(&head.method, head) {
             return Ok(false);
         }
@@ -306,7 +306,7 @@ impl ProtectLayer {
         let Agent { guard, route, .. } = *agent;
         let grant = request.headers().get(GRANT_HEADER).cloned();
         let layer = GuardLayer::new(guard.clone()).with_routes(Routes([route].into()));
-        let response = agent_mark::marked(call(layer.layer(inner), request)).await;
+        let response = agent_tag::tagged(call(layer.layer(inner), request)).await;
         if response.headers().contains_key(OUTCOME_HEADER) {
             return Ok(response);
         }
@@ -315,7 +315,7 @@ impl ProtectLayer {
         if response.status() == StatusCode::INTERNAL_SERVER_ERROR
             && let Some(grant) = grant.and_then(|it| guard.authenticate_cached(it.to_str().ok()?).ok())
         {
-            guard.raise_marks(grant).await;
+            guard.raise_fences(grant).await;
         }
         if response.status().is_success() {
             let cause = "the handler of a guarded route must return the response of `Writer::write`; its write was not checked";
@@ -376,7 +376,7 @@ fn refuse_preview(head: &Parts) -> Result<(), Response> {
     Ok(())
 }
 
-/// The socket is served by a task of its own, which no mark reaches.
+/// The socket is served by a task of its own, which no tag reaches.
 fn refuse_websocket(head: &Parts) -> Result<(), Response> {
     if head
         .headers

@@ -9,7 +9,7 @@ use crate::{
         Route, caching,
         writer::{self, Caller},
     },
-    postgres::agent_mark,
+    postgres::agent_tag,
 };
 use axum_core::{
     extract::{FromRequest, Request},
@@ -74,7 +74,7 @@ impl ProtectLayer {
     ) -> Result<Response, Response> {
         refuse_websocket(&head)?;
         let position = self.position_of(None, &head, None).await?;
-        let handler = Box::pin(agent_mark::marked(call_as(Caller::Unchecked, head, body.into(), inner)));
+        let handler = Box::pin(agent_tag::tagged(call_as(Caller::Unchecked, head, body.into(), inner)));
         Ok(match position {
             Some(position) => position.respond(handler).await,
             None => handler.await,

@@ -150,10 +150,10 @@ impl Database {
             return Ok(());
         }
 
-        let is_marked = sqlx::query_scalar::<_, bool>(
+        let is_tagged = sqlx::query_scalar::<_, bool>(
             "SELECT starts_with(current_setting('application_name'), 'ringfence:agent ')",
         );
-        if !is_marked.fetch_one(&self.shared.pool).await.map_err(failure)? {
+        if !is_tagged.fetch_one(&self.shared.pool).await.map_err(failure)? {
             let cause = "the pool would let a handler write for an agent without any check, so agents cannot write; \
                 the service's owner must create it with `ringfence_guard::postgres::sqlx::pool_options()`";
             tracing::error!("{cause}");

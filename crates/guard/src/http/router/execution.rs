@@ -11,7 +11,7 @@ use crate::{
         Rejection, run_detached,
         writer::{Open, buffer, reject},
     },
-    postgres::{agent_mark, protection::checked_rows},
+    postgres::{agent_tag, protection::checked_rows},
     protection::prepare_for_check,
 };
 use axum::BoxError;
@@ -223,12 +223,12 @@ fn explained(error: sqlx::Error) -> BoxError {
     }
 }
 
-/// Runs an effect in its own task, which keeps an agent's mark.
+/// Runs an effect in its own task, which keeps an agent's tag.
 ///
 /// The effect is boxed because each wrapper would hold a copy of it, which overflows the stack of a debug build.
 pub(super) async fn detached(is_agent: bool, effect: BoxFuture<'static, Response>) -> Response {
     let task = async move {
-        Ok::<_, Rejection>(if is_agent { agent_mark::marked(effect).await } else { effect.await })
+        Ok::<_, Rejection>(if is_agent { agent_tag::tagged(effect).await } else { effect.await })
     };
     run_detached(task.in_current_span()).await.unwrap_or_else(reject)
 }

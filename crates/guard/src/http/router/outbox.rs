@@ -47,7 +47,7 @@ pub(super) async fn insert(
 /// never be delivered.
 ///
 /// A crash just after `send` delivers a message twice. Pass [`OutboxMessage::key`] to the receiver, so that it can
-/// recognize the copy.
+/// recognize the resend.
 ///
 /// It asks four times a second, because another process may have posted a message. So a serverless database cannot sleep
 /// while this runs.

@@ -108,7 +108,7 @@ fn body_of(
     for (name, digest) in secrets {
         // A field can also be sent under an alias, or by its position in an array.
         let is_named = has_member(&body, name);
-        mark(&mut body, test, &|own, value| {
+        flag(&mut body, test, &|own, value| {
             if is_named { own == Some(name) } else { digest_of_value(value) == digest }
         });
     }
@@ -150,7 +150,7 @@ fn has_member(value: &Value, name: &str) -> bool {
 }
 
 /// Puts each secret into a member `secret`, which the guard then conceals.
-fn mark(value: &mut Value, test: CredentialTest, is_secret: &impl Fn(Option<&str>, &Value) -> bool) {
+fn flag(value: &mut Value, test: CredentialTest, is_secret: &impl Fn(Option<&str>, &Value) -> bool) {
     let parts: Vec<(Option<&str>, &mut Value)> = match value {
         Value::Array(items) => items.iter_mut().map(|item| (None, item)).collect(),
         Value::Object(members) => {
@@ -159,15 +159,15 @@ fn mark(value: &mut Value, test: CredentialTest, is_secret: &impl Fn(Option<&str
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => return,
     };
     for (name, part) in parts {
-        let is_marked =
+        let is_flagged =
             part.get("secret").is_some() && part.as_object().is_some_and(|members| members.len() == 1);
-        if part.is_null() || is_marked || name.is_some_and(|name| test(name, part)) {
+        if part.is_null() || is_flagged || name.is_some_and(|name| test(name, part)) {
             continue;
         }
         if is_secret(name, part) {
             *part = json!({"secret": part.take()});
         } else {
-            mark(part, test, is_secret);
+            flag(part, test, is_secret);
         }
     }
 }
@@ -205,7 +205,7 @@ mod tests {
     fn a_secret_is_found_by_its_name_or_else_by_its_value() {
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, "application/json".parse().unwrap())]);
         let extracted = json!({"cents": 7, "pin": {"secret": digest_of(b"7")}, "password": "p"});
-        for (sent, marked) in [
+        for (sent, flagged) in [
             (
                 json!({"cents": 7, "pin": 7, "password": "p"}),
                 json!({"cents": 7, "pin": {"secret": 7}, "password": "p"}),
@@ -213,7 +213,7 @@ mod tests {
             (json!({"pin": "7", "pw": "p"}), json!({"pin": {"secret": "7"}, "pw": {"secret": "p"}})),
             (json!([1, "7", "p"]), json!([1, {"secret": "7"}, {"secret": "p"}])),
         ] {
-            assert_eq!(inputs_of(&headers, sent.to_string().as_bytes(), &extracted).unwrap().body, marked);
+            assert_eq!(inputs_of(&headers, sent.to_string().as_bytes(), &extracted).unwrap().body, flagged);
         }
     }
 }

@@ -74,7 +74,7 @@
 //! **Restoring the database from a backup loses later high-water marks and records.** Read the crate
 //! documentation before returning it to service.
 #[cfg(any(feature = "sqlx", all(feature = "axum", feature = "cluster-no-provider")))]
-pub(crate) mod agent_mark;
+pub(crate) mod agent_tag;
 mod driver;
 mod message;
 mod migrate;

@@ -2,7 +2,7 @@
 use super::statement::{MAX_DURATION_MS, Statement, Value};
 use crate::{
     effects::outbox::{OutboxMessage, PendingMessage, Sender},
-    fence::high_water_marks::ModeMarks,
+    fence::high_water_marks::ModeFences,
     idempotency::{
         Holder, Record, RecordId, StoredResponse,
         command::Request,
@@ -57,8 +57,8 @@ pub(super) fn store_events(realm: &Realm, events: Json, now_unix_ms: u64) -> Sta
     in_realm(sql, realm, [Value::Json(Some(events)), Value::number(now_unix_ms)])
 }
 
-/// Only tests compare the marks of stores, so the schema's API has no function for this.
-pub(super) fn marks_at(realm: &Realm, scope: &str) -> Statement {
+/// Only tests compare the high-water marks of stores, so the schema's API has no function for this.
+pub(super) fn fences_at(realm: &Realm, scope: &str) -> Statement {
     let sql = "SELECT jsonb_build_array(max(exclusive), max(shared), max(optimistic)) FROM ringfence.marks
         WHERE cluster = $1 AND tenant = $2 AND scope = $3 GROUP BY scope";
     in_realm(sql, realm, [Value::text(scope)])
@@ -163,9 +163,9 @@ pub(super) fn messages(found: Json) -> Result<ClaimedMessages, serde_json::Error
 }
 
 /// Decodes high-water marks. The table allows only valid fences and 0, which means "never seen".
-pub(super) fn marks(found: Json) -> Result<ModeMarks, serde_json::Error> {
+pub(super) fn fences(found: Json) -> Result<ModeFences, serde_json::Error> {
     let [exclusive, shared, optimistic] = serde_json::from_value::<[u64; 3]>(found)?.map(Fence::new);
-    Ok(ModeMarks { exclusive, shared, optimistic })
+    Ok(ModeFences { exclusive, shared, optimistic })
 }
 
 /// Decodes the result of `ringfence.find_operations`.

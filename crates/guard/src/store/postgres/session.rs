@@ -7,7 +7,7 @@ use crate::{
     admission::{Admission, Effect, Verdict},
     effects::outbox::{OutboxMessage, PendingMessage},
     error::GuardError,
-    fence::high_water_marks::ModeMarks,
+    fence::high_water_marks::ModeFences,
     headers::KEPT_HEADERS,
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
@@ -295,12 +295,12 @@ impl<S: Session> Transaction for S {
             .map(drop)
     }
 
-    async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<S::Error>> {
-        let found = send_one(self, rows::marks_at(realm, scope)).await?;
+    async fn fences_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences, GuardError<S::Error>> {
+        let found = send_one(self, rows::fences_at(realm, scope)).await?;
         if found.is_null() {
-            return Ok(ModeMarks::default());
+            return Ok(ModeFences::default());
         }
-        rows::marks(found).map_err(|error| unreadable(&error))
+        rows::fences(found).map_err(|error| unreadable(&error))
     }
 
     async fn record(&mut self, id: &RecordId) -> Result<Option<Record>, GuardError<S::Error>> {

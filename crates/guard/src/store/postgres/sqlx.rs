@@ -28,7 +28,7 @@
 //! }
 //! ```
 use super::{
-    agent_mark,
+    agent_tag,
     driver::{is_busy, is_commit_uncertain, only_one},
     migrate::{MigrateError, apply_migrations},
     protection,
@@ -57,12 +57,12 @@ use sqlx::{
 
 /// Returns the options of a pool on which an agent's request cannot change a protected row outside its guarded write.
 ///
-/// The pool marks each connection that such a request acquires, in `application_name`. That statement replaces the usual
+/// The pool tags each connection that such a request acquires, in `application_name`. That statement replaces the usual
 /// test of an idle connection, so it costs no further round trip. The pool also reports which tables a direct read has
 /// queried. Do not replace `before_acquire`, `after_connect` or `after_release`.
 ///
 /// sqlx skips these hooks in `try_acquire`, `try_begin` and `try_begin_with`, so the guard cannot tell who calls them. On
-/// such a connection, a person cannot change a protected row either. Use `acquire` or `begin`. The pool marks a returned
+/// such a connection, a person cannot change a protected row either. Use `acquire` or `begin`. The pool tags a returned
 /// connection for this with one statement, in a task of its own. It misses a connection that `min_connections` has opened
 /// and no task has used yet.
 ///
@@ -82,11 +82,11 @@ pub fn pool_options() -> PgPoolOptions {
 
 async fn prepare_for_pool(connection: &mut PgConnection) -> Result<(), Error> {
     statement_log::hooks::finish(connection).await?;
-    connection.execute(agent_mark::UNKNOWN_CALLER).await.map(drop)
+    connection.execute(agent_tag::UNKNOWN_CALLER).await.map(drop)
 }
 
 async fn prepare_for_task(connection: &mut PgConnection) -> Result<(), Error> {
-    connection.execute(agent_mark::statement()).await?;
+    connection.execute(agent_tag::statement()).await?;
     statement_log::hooks::start(connection).await
 }
 

@@ -179,7 +179,7 @@ impl<'c> Transaction<'c> {
         Self { client, prepared, is_open: false, grant: None }
     }
 
-    async fn raise_marks(&mut self, grant: &VerifiedGrant) -> Result<(), GuardError<Error>> {
+    async fn raise_fences(&mut self, grant: &VerifiedGrant) -> Result<(), GuardError<Error>> {
         crate::transaction::Transaction::observe(self, grant.claims()).await?;
         self.execute_all(Vec::new(), true).await.map(drop).map_err(|failure| failure.error)
     }
@@ -222,7 +222,7 @@ impl<'c> Session for Transaction<'c> {
         let ended = self.execute_all(statements, true).await.map(drop).map_err(|failure| failure.error);
         if let (Err(_), Some(grant)) = (&ended, self.grant.take()) {
             // The caller needs the first error, whether or not this succeeds.
-            self.raise_marks(&grant).await.ok();
+            self.raise_fences(&grant).await.ok();
         }
         ended
     }

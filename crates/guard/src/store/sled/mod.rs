@@ -1,14 +1,14 @@
-//! A store for services that keep their data in sled. Marks, records and the service's write commit in one sled
+//! A store for services that keep their data in sled. High-water marks, records and the service's write commit in one sled
 //! transaction.
 //!
 //! A commit syncs sled's files, which sled itself does not do on Linux. But sled also moves data between commits, without
-//! a sync, so a power loss could still drop marks and idempotency keys. Therefore:
+//! a sync, so a power loss could still drop high-water marks and idempotency keys. Therefore:
 //!
-//! - After it is opened, the store accepts no write until its marks are reseeded from the fences stream. This applies
+//! - After it is opened, the store accepts no write until its high-water marks are reseeded from the fences stream. This applies
 //!   to every start, because a power loss can also drop any sign of the unclean stop.
 //! - Claims for external effects are rejected, because a lost claim would let the effect run twice.
+mod fences;
 mod files;
-mod marks;
 mod records;
 mod rows;
 mod trees;
@@ -21,7 +21,7 @@ use crate::{
     error::GuardError,
     fence::{
         events::learn,
-        high_water_marks::{HighWaterMarks, ModeMarks, observe_grant},
+        high_water_marks::{HighWaterMarks, ModeFences, observe_grant},
     },
     guard::Guard,
     history::{ClusterDecision, Reseeded, UndecidedCluster},
@@ -63,7 +63,7 @@ impl From<sled::Error> for GuardError<sled::Error> {
 pub struct SledStore {
     tree: sled::Tree,
     files: files::Files,
-    /// The Unix time, in seconds, at which each tenant's marks were reseeded.
+    /// The Unix time, in seconds, at which each tenant's high-water marks were reseeded.
     reseeded: BTreeMap<Realm, u64>,
     is_intact: bool,
 }
@@ -94,7 +94,7 @@ impl SledStore {
 
     /// Accepts the writes of `guard` from now on. First start the fences stream without a revision, and apply its
     /// messages up to and including the first that has one.
-    pub fn mark_reseeded(&mut self, guard: &Guard) {
+    pub fn note_reseeded(&mut self, guard: &Guard) {
         self.reseeded.entry(guard.realm().clone()).or_insert(guard.now_unix_ms() / 1000);
     }
 
@@ -216,7 +216,7 @@ impl crate::transaction::Transaction for Transaction<'_> {
         self.rows.evict_expired(now_unix_ms)?;
         for item in withdrawals {
             self.rows.put_until(
-                &marks::withdrawal_key(realm.cluster, item.withdrawn),
+                &fences::withdrawal_key(realm.cluster, item.withdrawn),
                 &true,
                 item.until_unix_ms,
             )?;
@@ -241,7 +241,7 @@ impl crate::transaction::Transaction for Transaction<'_> {
         local::decide_cluster(&mut self.rows, realm, other, decision)
     }
 
-    async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks> {
+    async fn fences_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences> {
         Ok(self.rows.at(realm, scope)?)
     }
 

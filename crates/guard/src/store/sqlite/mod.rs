@@ -30,7 +30,7 @@
 //!
 //! **Restoring the file from a backup loses later high-water marks and records.** Read the crate
 //! documentation before returning it to service.
-mod marks;
+mod fences;
 mod migrate;
 mod outbox;
 mod records;

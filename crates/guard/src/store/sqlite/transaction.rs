@@ -1,6 +1,6 @@
 //! A transaction of the SQLite store.
 use super::{
-    marks, outbox,
+    fences, outbox,
     rows::{self, Rows},
 };
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     error::GuardError,
     fence::{
         events::learn,
-        high_water_marks::{ModeMarks, observe_grant},
+        high_water_marks::{ModeFences, observe_grant},
     },
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
@@ -116,7 +116,7 @@ impl Transaction<'_> {
         Rows(self.connection)
     }
 
-    /// Injects [`Bug::MarksOutsideTransaction`] by releasing the lock between check and write. Every second
+    /// Injects [`Bug::FencesOutsideTransaction`] by releasing the lock between check and write. Every second
     /// call sleeps to let other writers finish.
     fn yield_write_lock(&self) -> rusqlite::Result<()> {
         static SLOW: AtomicBool = AtomicBool::new(false);
@@ -147,7 +147,7 @@ impl crate::transaction::Transaction for Transaction<'_> {
         let verdict = check_admission(&mut self.rows(), admission)?;
         self.needs_flush |=
             matches!(&verdict, Verdict::Permitted { record, .. } if record.deadline_unix_ms.is_some());
-        if planted::has(Bug::MarksOutsideTransaction) {
+        if planted::has(Bug::FencesOutsideTransaction) {
             self.yield_write_lock()?;
         }
         run(self.connection, SAVEPOINT)?;
@@ -217,8 +217,8 @@ impl crate::transaction::Transaction for Transaction<'_> {
         withdrawals: &[Withdrawal],
         now_unix_ms: u64,
     ) -> Result<(), GuardError<rusqlite::Error>> {
-        self.connection.prepare_cached(marks::EVICT_WITHDRAWALS)?.execute([rows::time(now_unix_ms)])?;
-        let mut insert = self.connection.prepare_cached(marks::WITHDRAW)?;
+        self.connection.prepare_cached(fences::EVICT_WITHDRAWALS)?.execute([rows::time(now_unix_ms)])?;
+        let mut insert = self.connection.prepare_cached(fences::WITHDRAW)?;
         for item in withdrawals {
             insert.execute((
                 realm.cluster.to_string(),
@@ -253,11 +253,11 @@ impl crate::transaction::Transaction for Transaction<'_> {
         local::decide_cluster(&mut self.rows(), realm, other, decision)
     }
 
-    async fn marks_at(
+    async fn fences_at(
         &mut self,
         realm: &Realm,
         scope: &str,
-    ) -> Result<ModeMarks, GuardError<rusqlite::Error>> {
+    ) -> Result<ModeFences, GuardError<rusqlite::Error>> {
         Ok(self.rows().at(realm, scope)?)
     }
 

@@ -108,10 +108,10 @@ async fn concurrent_duplicates_execute_once_and_share_the_response() {
     let target = Arc::new(Target::with_policy("p").await);
     let grant = Arc::new(target.grant(5, "p", Mode::Exclusive));
     for round in 1..=20_u64 {
-        let mut copies = JoinSet::new();
+        let mut sends = JoinSet::new();
         for _ in 0..16 {
             let (target, grant) = (target.clone(), grant.clone());
-            copies.spawn(async move {
+            sends.spawn(async move {
                 let (tag, key) = (format!("\"{round}\""), format!("round-{round}"));
                 let headers = [("ringfence-grant", &**grant), ("if-match", &*tag), (KEY, &*key)];
                 let reply = target.send("PUT", "p", &headers, LOW).await;
@@ -122,7 +122,7 @@ async fn concurrent_duplicates_execute_once_and_share_the_response() {
                 )
             });
         }
-        let replies = copies.join_all().await;
+        let replies = sends.join_all().await;
         let next = format!("\"{}\"", round + 1);
         assert!(replies.iter().all(|(status, tag, _)| (*status, tag) == (200, &next)), "{replies:?}");
         assert_eq!(replies.iter().filter(|(_, _, replayed)| !replayed).count(), 1);

@@ -262,7 +262,7 @@ async fn overlapping_callers_pay_once() {
     let provider = Provider::default();
     let shop = start(routes(&provider)).await;
 
-    // A copy of the request, and a second agent with the same read and another ticket.
+    // A resend, and a second agent with the same read and another ticket.
     for (line, payments) in [(REFUND, 1), (BARE, 2)] {
         let (agent, other) = (reader(&shop).await, reader(&shop).await);
         let replies = tokio::join!(

@@ -8,7 +8,7 @@ use std::{
 use tracing::{Event, Subscriber, field::Field};
 use tracing_subscriber::{Layer, layer::Context, prelude::*};
 
-/// Collects the statements that sqlx logs, apart from the pool's marks.
+/// Collects the statements that sqlx logs, apart from the pool's tags.
 #[derive(Clone, Default)]
 struct Statements(Arc<Mutex<Vec<String>>>);
 

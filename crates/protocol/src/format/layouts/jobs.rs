@@ -1,12 +1,12 @@
 //! The layouts of jobs and of the events in their histories.
 use crate::{
     api::{
-        AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryUpdate, JobAttempt, SendWrite, UnappliedCall,
+        BeginStep, EndStep, HistoryEntry, HistoryUpdate, JobAttempt, JobDetails, SendWrite, UnappliedCall,
     },
     record_layout,
 };
 
-record_layout!(with_json AssignedJob {
+record_layout!(with_json JobDetails {
     released {
         id, job, state, strict, created_by, created_at, write_set, attempts, may_be_incomplete, history, [continued_by]
     }

@@ -214,7 +214,7 @@ record_layout!(with_json CheckRules {
         1 => edit since 17,
         2 => repeats_reads since 18,
         3 => may_follow_listing since 18,
-        4 => keeps_no_copy since 18,
+        4 => keeps_no_read since 18,
         5 => patch_body since 18,
     }
 });

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy, rt::TokioExecutor};
 use ringfence_client::{
     Client, Error, ErrorKind, SendError,
-    job::{JobError, JobWrite, StrictJob, describe_with_responses},
+    job::{HeldJob, JobError, JobWrite, describe_with_responses},
 };
 use ringfence_protocol::ErrorCode;
 use serde_json::{Value, from_value, json};
@@ -123,7 +123,7 @@ fn request_of(command: &Value) -> Request<Bytes> {
     with_headers(request, &command["headers"])
 }
 
-async fn send(job: &StrictJob, step: Option<&mut JobWrite<'_>>, command: &Value) -> Result<Value, Failure> {
+async fn send(job: &HeldJob, step: Option<&mut JobWrite<'_>>, command: &Value) -> Result<Value, Failure> {
     let request = request_of(command);
     if request.method().is_safe() {
         let token = job.lease().run().token.as_ref().filter(|_| command["via"] == "gateway");
@@ -172,7 +172,7 @@ async fn assign(command: &Value) -> Result<Value, Failure> {
     Ok(json!(assigned.map_err(JobError::from)?.body.id))
 }
 
-async fn resume(job: &StrictJob) -> Result<Value, Failure> {
+async fn resume(job: &HeldJob) -> Result<Value, Failure> {
     let resumed = job.resume().await?;
     let (job, responses) = (&resumed.job, resumed.responses().await?);
     let writes = job.history.iter().filter(|entry| entry.target.is_some()).map(|entry| {
@@ -185,7 +185,7 @@ async fn resume(job: &StrictJob) -> Result<Value, Failure> {
 
 #[derive(Default)]
 struct Driver {
-    workers: RefCell<BTreeMap<String, Rc<StrictJob>>>,
+    workers: RefCell<BTreeMap<String, Rc<HeldJob>>>,
     /// The URL and token of the latest `take`, and its client.
     client: RefCell<Option<([String; 2], Client)>>,
 }
@@ -297,7 +297,7 @@ impl Driver {
         }
     }
 
-    async fn step(&self, job: &StrictJob, command: &Value) -> Result<Value, Failure> {
+    async fn step(&self, job: &HeldJob, command: &Value) -> Result<Value, Failure> {
         let (name, arguments) = (text(&command["name"]), &command["arguments"]);
         let function = async |write: &mut JobWrite<'_>| {
             reply(&json!({"running": true}));

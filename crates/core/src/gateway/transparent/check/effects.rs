@@ -6,7 +6,7 @@ use crate::{
         bases::{Basis, BasisKey},
         calls::CallRecord,
         change_log::{ChangeRecord, Reach},
-        copies::Copies,
+        held_reads::HeldReads,
         object_state::{FieldKey, StoredState},
     },
     state::{ApplyContext, State},
@@ -44,18 +44,23 @@ fn basis_after_write(mut basis: Basis, record: &ChangeRecord, replaces_all: bool
     Basis { is_written: true, follows_conflict: basis.is_rejected, ..basis }
 }
 
-/// Returns the copies after the run's own write. `basis` is the one from before it.
-fn copies_after_write(basis: &Basis, record: &ChangeRecord, rules: &CheckRules, has_passed: bool) -> Copies {
-    let mut copies = basis.copies.clone();
-    copies.add_write();
-    copies.has_action |=
+/// Returns the read results after the run's own write. `basis` is the one from before it.
+fn held_reads_after_write(
+    basis: &Basis,
+    record: &ChangeRecord,
+    rules: &CheckRules,
+    has_passed: bool,
+) -> HeldReads {
+    let mut held_reads = basis.held_reads.clone();
+    held_reads.add_write();
+    held_reads.has_action |=
         rules.edit.is_action && (record.state == StoredState::Unknown || record.state != basis.state);
 
     // The only task has moved on from its rejected write.
-    if has_passed && !copies.is_shared {
-        copies.clear_stale_bodies();
+    if has_passed && !held_reads.is_shared {
+        held_reads.clear_stale_bodies();
     }
-    copies
+    held_reads
 }
 
 /// Keeps the earlier state after a write of unknown outcome, because any other could be an outside change.
@@ -155,7 +160,7 @@ impl State {
                 is_informed: !is_checked || bases.iter().any(|basis| basis.is_informed),
                 state: written.states.get(position).map(Into::into).unwrap_or_default(),
                 altered: written.altered.as_deref().map(|names| FieldKey::of_all(names).into()),
-                follows_read: self.features().tracks_copies()
+                follows_read: self.features().tracks_held_reads()
                     && (is_edit(rules, &bases) || is_edit(rules, &of_invocation)),
             };
 
@@ -214,11 +219,11 @@ impl State {
             self.advance_current_pins(run, resource, (checked, version, is_partial), advanced);
         }
         for basis in bases {
-            let mut copies = copies_after_write(&basis, record, rules, has_passed);
-            copies.has_invocation_write |= invocation.is_some();
-            self.gateway.bases_mut().put_object(owner, resource, Basis { copies, ..advanced(basis) });
+            let mut held_reads = held_reads_after_write(&basis, record, rules, has_passed);
+            held_reads.has_invocation_write |= invocation.is_some();
+            self.gateway.bases_mut().put_object(owner, resource, Basis { held_reads, ..advanced(basis) });
         }
-        // A resend must not conflict with this copy.
+        // A resend must not conflict with this send.
         if let Some(invocation) = invocation {
             for basis in of_invocation {
                 let basis = Basis { version, ..basis_after_unknown_outcome(basis, version) };

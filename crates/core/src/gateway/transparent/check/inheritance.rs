@@ -21,7 +21,7 @@ use ringfence_protocol::{
 
 /// Orders the bases of one object by how far the agent has come with it.
 const fn progress(basis: &Basis) -> (u64, bool, u64) {
-    (basis.version, basis.is_rejected, basis.copies.last_read)
+    (basis.version, basis.is_rejected, basis.held_reads.last_read)
 }
 
 impl State {
@@ -100,7 +100,7 @@ impl State {
     pub(crate) fn inherit_positions(&mut self, run: RunId) {
         let database_of = self.database_of();
         for (sibling, command) in self.gateway.commands().siblings(run).collect::<Vec<_>>() {
-            // A watcher's direct read would excuse a save from the agent's older copy.
+            // A watcher's direct read would excuse a save from the agent's older read result.
             if let Some(log) = self.gateway.read_positions(sibling).cloned() {
                 self.gateway.read_positions_mut(run).merge(&log, command.has_ended, database_of);
             }
@@ -112,7 +112,7 @@ impl State {
         let bases = self.gateway.bases().of(owner.1);
         let mut own = bases.into_iter().flat_map(|bases| bases.of_object(resource.as_str()));
         let changes = self.changes_since(owner, resource, Extent::Object, start_version);
-        own.any(|basis| basis.copies.last_read >= start_version)
+        own.any(|basis| basis.held_reads.last_read >= start_version)
             || changes.iter().any(|record| record.change.run == owner.1)
     }
 

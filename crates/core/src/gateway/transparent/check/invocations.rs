@@ -14,7 +14,7 @@ use crate::{
         state::{
             bases::{Basis, BasisKey},
             calls::WritingInvocation,
-            copies::Copies,
+            held_reads::HeldReads,
             invocations::reader_of,
             object_state::StoredState,
             read_positions::Positions,
@@ -96,7 +96,7 @@ impl State {
             self.gateway.update_invocation(owner, (reader, version), |_| {});
         }
 
-        // The read does not vouch for a copy of another task. A push and a model are checked against the run's reads.
+        // The read does not vouch for a read result of another task. A push and a model are checked against the run's reads.
         let is_read =
             matches!(seen.kind, ReadKind::Read | ReadKind::Reload | ReadKind::Range | ReadKind::Recheck);
         if is_read && StoredState::from(&seen.state).commits().is_empty() && !self.has_conversations(owner.1)
@@ -139,7 +139,7 @@ impl State {
         for (position, basis) in &mut bases {
             let of_run = self.bases_of(step.run, objects[usize::from(*position)], rules);
             basis.follows_conflict = of_run.iter().any(|it| it.follows_conflict);
-            basis.copies = Copies::default();
+            basis.held_reads = HeldReads::default();
         }
         bases
     }
@@ -176,7 +176,7 @@ impl State {
         };
         let own = || UnseenChange::new(step.write.claim.resource.clone(), ChangeOrigin::Unknown);
 
-        // A resend to a guard has the positions of its first copy.
+        // A resend to a guard has the positions of its first send.
         let is_resend = operation.is_some_and(|it| !it.has_not_begun());
         let has_positions = step.write.positions_of.is_some();
         if self.gateway.is_evicted_invocation(step.run, reader) && !(is_resend && has_positions) {

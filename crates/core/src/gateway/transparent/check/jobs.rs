@@ -1,4 +1,4 @@
-//! The check for the writes of a strict job, whose bodies can derive from reads that its run has not made or has repeated.
+//! The check for the writes of a job, whose bodies can derive from reads that its run has not made or has repeated.
 use super::{lookup::Owner, verdict::Candidate};
 use crate::{
     gateway::state::{
@@ -35,7 +35,7 @@ fn last_reads(reads: &[Basis], windows: &[(u64, u64)]) -> Vec<Basis> {
 }
 
 impl State {
-    /// Returns the marks of the drafts that apply to a write.
+    /// Returns the cursors of the drafts that apply to a write.
     pub(in crate::gateway::transparent) fn pins_of(&self, run: RunId, write: &GatewayWrite) -> Vec<u64> {
         let Some((worker, history)) = self.job_of(run) else { return Vec::new() };
         let pins = history.reads.pins.values().copied();
@@ -51,7 +51,7 @@ impl State {
         }
     }
 
-    /// Returns the reads at the marks `pins`, and those of the conversation of a run's running tool call.
+    /// Returns the reads at the cursors `pins`, and those of the conversation of a run's running tool call.
     pub(super) fn job_bases(
         &self,
         run: RunId,
@@ -68,7 +68,7 @@ impl State {
                 continue;
             }
 
-            let pinned = pins.iter().flat_map(|mark| last_reads(&saved, &[(0, *mark)]));
+            let pinned = pins.iter().flat_map(|cursor| last_reads(&saved, &[(0, *cursor)]));
             let seen = reads
                 .tool
                 .iter()
@@ -88,8 +88,8 @@ impl State {
         let (object, found) = (write.objects[usize::from(position)], write.inspected(position));
         let saved = self.gateway.saved_reads(write.owner.1, &history.reads, object, write.rules);
 
-        let is_stale = |mark| {
-            last_reads(&saved, &[(0, mark)]).iter().any(|read| {
+        let is_stale = |cursor| {
+            last_reads(&saved, &[(0, cursor)]).iter().any(|read| {
                 are_all_stale || self.find_conflict(write.owner, object, read, write.rules, found).is_some()
             })
         };

@@ -4,8 +4,8 @@
 //! with the changes of other runs, and asks the gateway to inspect the object if that can add anything. The write
 //! keeps its lease and its queue position meanwhile, and the next step decides and starts it in one log entry.
 mod conflicts;
-mod copies;
 mod effects;
+mod held_reads;
 mod inheritance;
 mod invocations;
 mod jobs;
@@ -19,7 +19,7 @@ mod verdict;
 use super::Step;
 use crate::{
     gateway::state::{
-        Gateway, bases::Basis, copies::Copies, object_state::StoredState, tool_calls::ToolCalls,
+        Gateway, bases::Basis, held_reads::HeldReads, object_state::StoredState, tool_calls::ToolCalls,
         transparent_writes::CheckRecord,
     },
     outcome::Refusal,
@@ -150,7 +150,7 @@ impl State {
 
         let pin = self.gateway.check_record(id).and_then(|earlier| earlier.pin.clone());
         let arrival_version =
-            if self.features().tracks_copies() { self.gateway.changes_mut().sample() } else { 0 };
+            if self.features().tracks_held_reads() { self.gateway.changes_mut().sample() } else { 0 };
         let record =
             CheckRecord { run: step.run, rules, bases, first_bases, pin, effect: None, arrival_version };
         self.gateway.calls_mut().update(id, |call| call.check = Some(Box::new(record)));
@@ -186,11 +186,12 @@ impl State {
                 None => captured.clone(),
             };
 
-            // A resend must not conflict with its own first copy, which may have changed the object.
+            // A resend must not conflict with its own first send, which may have changed the object.
             if operation.has_not_begun() {
-                basis.copies = self.copies_at_arrival(owner, object, captured, record.arrival_version);
+                basis.held_reads =
+                    self.held_reads_at_arrival(owner, object, captured, record.arrival_version);
             } else {
-                (basis.copies, basis.tool_calls) = (Copies::default(), ToolCalls::default());
+                (basis.held_reads, basis.tool_calls) = (HeldReads::default(), ToolCalls::default());
                 if rules.edit.is_partial_view {
                     basis.state = StoredState::Unknown;
                 }
@@ -322,15 +323,15 @@ impl State {
         self.check_invocation(step, &write, Some(operation))?;
         check_required_reads(step, &write, Some(id))?;
 
-        // As for a run, a resend must not conflict with its own first copy.
+        // As for a run, a resend must not conflict with its own first send.
         if !operation.has_not_begun() && rules.edit.is_partial_view {
             for (_, basis) in &mut write.bases[..write.invocation_bases] {
                 basis.state = StoredState::Unknown;
             }
         }
 
-        // The first copy may have changed the object, so a resend keeps its pin instead.
-        if !step.is_checked() || self.gateway.has_pinned_copy(operation) {
+        // The first send may have changed the object, so a resend keeps its pin instead.
+        if !step.is_checked() || self.gateway.has_pinned_send(operation) {
             return Ok(ControlFlow::Continue(None));
         }
 
@@ -360,7 +361,7 @@ impl State {
         }
     }
 
-    /// Records the findings of the check with which the first copy of a write has started.
+    /// Records the findings of the check with which the first send of a write has started.
     pub(super) fn record_check(&mut self, step: &Step<'_>, id: OperationId, check: Option<Box<WriteCheck>>) {
         let pin = step.write.inspection.as_ref().and_then(|inspection| inspection.pin.clone());
         self.gateway.update_check(id, |record| {
@@ -376,7 +377,7 @@ impl State {
         }
     }
 
-    /// Returns what a gateway needs to send a copy of a write, or to prove that one has landed.
+    /// Returns what a gateway needs to send a write, or to prove that one has landed.
     pub(in crate::gateway) fn check_status(&self, operation: &Operation) -> Option<CheckStatus> {
         let record = self.gateway.check_record(operation.id)?;
         if record.rules.max_depth == InspectionDepth::None || operation.has_not_begun() {
@@ -407,8 +408,8 @@ impl Gateway {
         }
     }
 
-    /// Whether a copy that is bound to one state of the object may have been sent.
-    pub(super) fn has_pinned_copy(&self, operation: &Operation) -> bool {
+    /// Whether a send that is bound to one state of the object may have been sent.
+    pub(super) fn has_pinned_send(&self, operation: &Operation) -> bool {
         !operation.has_not_begun()
             && self.check_record(operation.id).is_some_and(|record| record.pin.is_some())
     }

@@ -5,7 +5,7 @@ use crate::{
     gateway::state::{
         Gateway,
         bases::{Basis, BasisKey, RunBases},
-        copies::Copies,
+        held_reads::HeldReads,
         object_state::{FieldKey, StoredState},
         read_positions::Positions,
         tool_calls::ToolCalls,
@@ -93,8 +93,8 @@ impl State {
         let current = own.filter(|basis| {
             basis.read_version.is_some()
                 && !(ends_replay || has_windows || basis.is_rejected || basis.is_guess)
-                && (!self.features().tracks_copies()
-                    || self.has_counted_copies((tenant, run), resource, basis))
+                && (!self.features().tracks_held_reads()
+                    || self.has_counted_reads((tenant, run), resource, basis))
                 && self.find_conflict((tenant, run), resource, basis, &CheckRules::default(), None).is_none()
         });
         let known = match current {
@@ -180,13 +180,13 @@ impl State {
         }
 
         let is_read = matches!(kind, ReadKind::Read | ReadKind::Reload) || is_recheck;
-        let (mut copies, mut keeps_basis) = (old.copies.clone(), false);
-        if is_read && self.features().tracks_copies() {
+        let (mut held_reads, mut keeps_basis) = (old.held_reads.clone(), false);
+        if is_read && self.features().tracks_held_reads() {
             if *kind == ReadKind::Reload || self.holds_lock(owner, resource) {
-                copies = Copies::default();
-                copies.add_read(version, &new.state, 0);
+                held_reads = HeldReads::default();
+                held_reads.add_read(version, &new.state, 0);
             } else {
-                copies = self.copies_after_read(owner, resource, &old, &new);
+                held_reads = self.held_reads_after_read(owner, resource, &old, &new);
                 keeps_basis = bases.get(&key).is_some()
                     && self.keeps_basis(owner, resource, &old, (&new, tool_result.as_ref()));
             }
@@ -205,7 +205,7 @@ impl State {
             old.is_informed |= is_shown;
             basis_after_probe(old, new, kind)
         };
-        let basis = Basis { copies, tool_calls, ..basis };
+        let basis = Basis { held_reads, tool_calls, ..basis };
         if found.as_ref() != Some(&basis) {
             self.gateway.bases_mut().put(owner, key, basis);
         }

@@ -42,7 +42,7 @@ pub(super) struct Candidate<'a> {
     pub(super) inspection: Option<&'a Inspection>,
     /// Whether the write belongs to an undo, which has read its objects by itself.
     pub(super) is_undo: bool,
-    /// Whether a body that was rejected earlier can still come from the same copy, and no guard compares it.
+    /// Whether a body that was rejected earlier can still come from the same read result, and no guard compares it.
     pub(super) checks_body: bool,
 }
 
@@ -213,7 +213,7 @@ impl State {
             let start_version = self.gateway.commands().start_version(write.owner.1);
             let is_of_earlier_command = shown.is_some_and(|basis| {
                 basis.version.max(basis.state_version) < start_version
-                    && basis.copies.last_read >= start_version
+                    && basis.held_reads.last_read >= start_version
             });
             self.note_findings(write, &findings);
             let resource = change.resource.clone();
@@ -258,7 +258,7 @@ impl State {
                 self.note_invocation_conflict(write, finding.position);
                 continue;
             }
-            self.mark_rejected(write, finding);
+            self.note_rejected(write, finding);
             self.note_stale_pins(write, finding.position, matches!(finding.rule, Rule::OwnChange(_)));
         }
     }
@@ -273,10 +273,10 @@ impl State {
             .bases
             .iter()
             .filter(|(own, it)| *own == finding.position && it.tool.as_deref() == finding.tool);
-        let is_change = self.features().tracks_copies()
+        let is_change = self.features().tracks_held_reads()
             && matches!(finding.conflict.origin, ChangeOrigin::Run | ChangeOrigin::Outside);
         bases
-            .find(|(own, it)| is_change && self.has_seen_current(write, *own, &it.copies))
+            .find(|(own, it)| is_change && self.has_seen_current(write, *own, &it.held_reads))
             .map(|(_, basis)| basis)
     }
 
@@ -303,7 +303,7 @@ impl State {
             findings.extend(self.finding_of_basis(write, (*position, basis), reader));
         }
 
-        if self.features().tracks_copies() {
+        if self.features().tracks_held_reads() {
             let found: BTreeSet<_> = findings.iter().map(|finding| finding.position).collect();
             let others = (0..).take(write.objects.len()).filter(|it| !found.contains(it) && !is_moved(*it));
             findings.extend(others.filter_map(|position| self.finding_without_read(write, position)));
@@ -417,7 +417,7 @@ impl State {
     }
 
     /// Records a rejection in the run's bases, so that some probes count as reads from now on.
-    fn mark_rejected(&mut self, write: &Candidate<'_>, finding: &Finding<'_>) {
+    fn note_rejected(&mut self, write: &Candidate<'_>, finding: &Finding<'_>) {
         let run = write.owner.1;
         let rules = write.rules;
         let is_push = rules.repository.is_some();
@@ -451,15 +451,15 @@ impl State {
 
         // Only a read from before the request can have shown its client the change.
         let mut captured = write.bases.iter().filter(|(own, _)| *own == finding.position);
-        let has_seen = captured.any(|(own, it)| self.may_have_seen_current(write, *own, &it.copies));
-        basis.copies.add_write();
+        let has_seen = captured.any(|(own, it)| self.may_have_seen_current(write, *own, &it.held_reads));
+        basis.held_reads.add_write();
         match rules.body() {
-            Some(body) if has_seen => basis.copies.add_informed_body(body),
-            Some(body) => basis.copies.add_stale_body(body),
+            Some(body) if has_seen => basis.held_reads.add_informed_body(body),
+            Some(body) => basis.held_reads.add_stale_body(body),
             None => {}
         }
         if let Some(body) = rules.body().filter(|_| self.features().compares_rejected_bodies()) {
-            basis.copies.add_source(body, self.source_of_body(write, finding.position, has_seen));
+            basis.held_reads.add_source(body, self.source_of_body(write, finding.position, has_seen));
         }
         let rejected = Basis { is_rejected: true, follows_conflict: true, ..basis };
         self.gateway.bases_mut().put_object(write.owner, resource, rejected);

@@ -1,7 +1,7 @@
 //! One search of the wait-for graph.
 //!
-//! It starts with the requests of one run, the *suspect*, and follows only what they need. It marks each node that can
-//! finish without the suspect, and stops as soon as those requests are marked. If it runs out of steps, it assumes that
+//! It starts with the requests of one run, the *suspect*, and follows only what they need. It flags each node that can
+//! finish without the suspect, and stops as soon as those requests are flagged. If it runs out of steps, it assumes that
 //! the rest can finish, so it never reports a deadlock that does not exist.
 use crate::lease::lessor::{
     Lessor,
@@ -129,7 +129,7 @@ impl<'a> Search<'a> {
         while !self.nodes[START].can_finish
             && let Some(node) = self.unexplored.pop_front().or_else(|| self.pools.pop_front())
         {
-            self.mark_able_to_finish(node);
+            self.set_able_to_finish(node);
         }
     }
 
@@ -155,7 +155,7 @@ impl<'a> Search<'a> {
             Subject::Holders(scope, holders) => self.need_holders(node, scope, holders),
         }
         if self.nodes[node].missing == 0 {
-            self.mark_able_to_finish(node);
+            self.set_able_to_finish(node);
         }
     }
 
@@ -283,8 +283,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Marks a node, and each node that then lacks nothing.
-    fn mark_able_to_finish(&mut self, node: NodeId) {
+    /// Flags a node, and each node that then lacks nothing.
+    fn set_able_to_finish(&mut self, node: NodeId) {
         let mut able: SmallVec<NodeId, 8> = SmallVec::from([node]);
         while let Some(node) = able.pop() {
             self.nodes[node].can_finish = true;
@@ -348,7 +348,7 @@ impl Search<'_> {
             });
             let Some((_, victim, node)) = waiters.max() else { break };
             victims.push(victim);
-            self.mark_able_to_finish(node);
+            self.set_able_to_finish(node);
             path.truncate(path.iter().take_while(|node| !self.nodes[**node].can_finish).count());
         }
         victims
@@ -377,7 +377,7 @@ impl Search<'_> {
             let Subject::Request(_, lease) = self.nodes[node].subject else { return None };
             Some((node, lease))
         })?;
-        self.mark_able_to_finish(node);
+        self.set_able_to_finish(node);
         lease
     }
 

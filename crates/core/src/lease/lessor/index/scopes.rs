@@ -96,7 +96,7 @@ impl ScopeIndex {
     }
 
     /// Records that an ended lease has operations of unknown outcome.
-    pub(crate) fn mark_in_doubt(&mut self, scope: &Scope, lease: LeaseId) {
+    pub(crate) fn set_in_doubt(&mut self, scope: &Scope, lease: LeaseId) {
         self.predecessors.update(scope, |earlier| {
             earlier.in_doubt.insert(lease);
         });

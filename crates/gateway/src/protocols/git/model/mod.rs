@@ -10,7 +10,7 @@ mod trees;
 mod undo;
 
 use super::Git;
-use crate::check::{FirstCopy, Found, Landing, Model, Reader, digest, words};
+use crate::check::{FirstSend, Found, Landing, Model, Reader, digest, words};
 use crate::protocols::git::facts::Fact;
 use crate::syntax::git::Push;
 use crate::{
@@ -206,12 +206,12 @@ impl Model for Git {
         WrittenObjects { states, ..WrittenObjects::default() }
     }
 
-    /// A copy changes a ref only while it has the old commit.
-    fn excludes_late_copies(&self, call: &Call<'_>) -> bool {
+    /// A send changes a ref only while it has the old commit.
+    fn excludes_late_sends(&self, call: &Call<'_>) -> bool {
         call.facts.parsed::<Push>().is_some()
     }
 
-    async fn landing(&self, reader: Reader<'_>, _first: &FirstCopy) -> Result<Landing, Problem> {
+    async fn landing(&self, reader: Reader<'_>, _first: &FirstSend) -> Result<Landing, Problem> {
         let call = reader.call();
         let Some(push) = call.facts.parsed::<Push>().filter(|_| call.facts.has(Fact::Report)) else {
             debug!("the lost write stays open: it is not a push that asks for a report");

@@ -10,7 +10,7 @@ mod review;
 
 use super::Github;
 use crate::check::{
-    FirstCopy, Found, Landing, Model, Reader,
+    FirstSend, Found, Landing, Model, Reader,
     fields::{Fields, unix_seconds},
     reader::{accept_json, json_of},
     routes, words,
@@ -355,11 +355,11 @@ impl Model for Github {
     }
 
     /// GitHub compares the `sha` of a file, and merges a pull request once.
-    fn excludes_late_copies(&self, call: &Call<'_>) -> bool {
+    fn excludes_late_sends(&self, call: &Call<'_>) -> bool {
         call.facts.has(Fact::Versioned) || (call.facts.has(Fact::Merge) && call.method == Method::PUT)
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
         let call = reader.call();
         let all = edits(call);
         let [(issue, edits)] = &all[..] else {
@@ -389,7 +389,7 @@ impl Model for Github {
 
         // A PATCH returns its object, so a GET of the same path can stand in for the response.
         if call.method != Method::PATCH {
-            debug!("the lost write has arrived, but only another copy can get its response");
+            debug!("the lost write has arrived, but only another send can get its response");
             return Ok(Landing::Arrived);
         }
         let response = reader.read(Method::GET, call.path(), accept_json()).await?;

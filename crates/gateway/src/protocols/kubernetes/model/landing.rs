@@ -2,7 +2,7 @@
 use super::{dry_run, object::fields_of, object_of, preconditions, read_object, subresource};
 use crate::{
     check::{
-        FirstCopy, Landing, Reader, etag,
+        FirstSend, Landing, Reader, etag,
         fields::{Fields, unix_seconds},
         reader::{accept_json, json_of},
     },
@@ -76,7 +76,7 @@ fn own_change_age_s(call: &Call<'_>, response: &Buffered) -> Option<u64> {
 /// Whether the object has changed since the write was sent, in a way that the write can account for.
 fn changed_since_first_send(
     call: &Call<'_>,
-    first: &FirstCopy,
+    first: &FirstSend,
     response: &Buffered,
     current: &Fields,
 ) -> bool {
@@ -170,7 +170,7 @@ async fn response_if_already_applied(
 }
 
 /// Reads the object of a write whose response was lost, and decides whether the write has taken effect.
-pub(super) async fn confirm_write(reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+pub(super) async fn confirm_write(reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
     let call = reader.call();
 
     // Only a deletion has a pin, which is the object's UID.

@@ -12,7 +12,7 @@ mod undo;
 
 use super::Kubernetes;
 use crate::check::{
-    FirstCopy, Found, Landing, Model, Reader,
+    FirstSend, Found, Landing, Model, Reader,
     fields::Fields,
     reader::{accept_json, is_missing, json_of},
     words,
@@ -228,7 +228,7 @@ impl Model for Kubernetes {
             // `kubectl label --all` and a server-side apply send a PATCH without a read, and take nothing from a listing.
             may_follow_listing: call.method == Method::PUT,
             // Helm reads an object twice for one patch, which looks like two tasks.
-            keeps_no_copy: call
+            keeps_no_read: call
                 .headers
                 .get("user-agent")
                 .is_some_and(|it| it.as_bytes().starts_with(b"Helm/")),
@@ -292,7 +292,7 @@ impl Model for Kubernetes {
         Some(pinned)
     }
 
-    /// A name can pass to a new object, which a second copy of a delete would remove too.
+    /// A name can pass to a new object, which a resend of a delete would remove too.
     fn permits_resend(&self, call: &Call<'_>, inspection: Option<&Inspection>) -> bool {
         if call.method != Method::DELETE {
             return true;
@@ -360,12 +360,12 @@ impl Model for Kubernetes {
         }
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
         landing::confirm_write(reader, first).await
     }
 
     /// A version or a UID never recurs.
-    fn excludes_late_copies(&self, call: &Call<'_>) -> bool {
+    fn excludes_late_sends(&self, call: &Call<'_>) -> bool {
         match call.method {
             // It is resent only with a precondition.
             Method::DELETE => true,

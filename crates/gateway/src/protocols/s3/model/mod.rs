@@ -7,7 +7,7 @@ mod undo;
 use super::S3;
 use crate::check::preview::{Content, Review};
 use crate::check::{
-    FirstCopy, Found, Landing, Model, Reach, Reader, digest,
+    FirstSend, Found, Landing, Model, Reach, Reader, digest,
     etag::{self, header, state_of, tag_of},
     reach, words,
 };
@@ -333,7 +333,7 @@ impl Model for S3 {
 
         let (mut kind, state) = classify_read(reader, response).await?;
         if kind == ReadKind::Read && reloads_state(call) {
-            debug!("counts as a reload: the client keeps no earlier copy of its state");
+            debug!("counts as a reload: the client keeps no earlier read result of its state");
             kind = ReadKind::Reload;
         }
         let object = Observation::new(resource_of(call, "key", &key)?, kind, state);
@@ -467,11 +467,11 @@ impl Model for S3 {
     }
 
     /// An upload can be completed only once.
-    fn excludes_late_copies(&self, call: &Call<'_>) -> bool {
+    fn excludes_late_sends(&self, call: &Call<'_>) -> bool {
         call.facts.has(Fact::Upload)
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
         let call = reader.call();
         if !replaces_content(call) {
             debug!("the lost write stays open: it does not replace the content of one key");

@@ -3,7 +3,7 @@ use super::rows::{Rows, corrupt_column, fence, number, time};
 use crate::{
     fence::{
         bindings,
-        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks},
+        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeFences},
     },
     realm::Realm,
 };
@@ -14,7 +14,7 @@ use ringfence_protocol::{
 };
 use rusqlite::{OptionalExtension, Row};
 
-/// Updates the row only if a mark increases, so repeated writes by one holder do not touch it.
+/// Updates the row only if a high-water mark increases, so repeated writes by one holder do not touch it.
 const RAISE: &str = "
     INSERT INTO ringfence_marks (cluster, tenant, scope, exclusive, shared, optimistic)
     VALUES (?1, ?2, ?3, ?4, ?5, ?6)
@@ -62,8 +62,8 @@ const EVICT_LEASE_ENDS: &str = "DELETE FROM ringfence_ends WHERE until_unix_ms <
 impl HighWaterMarks for Rows<'_> {
     type Error = rusqlite::Error;
 
-    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> rusqlite::Result<()> {
-        let [exclusive, shared, optimistic] = Mode::ALL.map(|mode| marks.get(mode).map_or(0, number));
+    fn raise(&mut self, realm: &Realm, scope: &Scope, fences: &ModeFences) -> rusqlite::Result<()> {
+        let [exclusive, shared, optimistic] = Mode::ALL.map(|mode| fences.get(mode).map_or(0, number));
         self.0.prepare_cached(RAISE)?.execute((
             realm.cluster.to_string(),
             realm.tenant.as_str(),
@@ -75,18 +75,18 @@ impl HighWaterMarks for Rows<'_> {
         Ok(())
     }
 
-    fn at(&mut self, realm: &Realm, scope: &str) -> rusqlite::Result<ModeMarks> {
+    fn at(&mut self, realm: &Realm, scope: &str) -> rusqlite::Result<ModeFences> {
         let key = (realm.cluster.to_string(), realm.tenant.as_str(), scope);
-        let found = self.0.prepare_cached(AT)?.query_row(key, read_marks).optional()?;
+        let found = self.0.prepare_cached(AT)?.query_row(key, read_fences).optional()?;
         Ok(found.unwrap_or_default())
     }
 
-    fn under(&mut self, realm: &Realm, prefix: &str) -> rusqlite::Result<ModeMarks> {
+    fn under(&mut self, realm: &Realm, prefix: &str) -> rusqlite::Result<ModeFences> {
         let Some(end) = end_of_prefix(prefix) else {
-            return Ok(ModeMarks::default());
+            return Ok(ModeFences::default());
         };
         let range = (realm.cluster.to_string(), realm.tenant.as_str(), prefix, end);
-        self.0.prepare_cached(UNDER)?.query_row(range, read_marks)
+        self.0.prepare_cached(UNDER)?.query_row(range, read_fences)
     }
 
     fn latest_incarnation(&mut self, cluster: ClusterId) -> rusqlite::Result<Option<KnownIncarnation>> {
@@ -152,16 +152,16 @@ fn end_of_prefix(prefix: &str) -> Option<String> {
     Some(format!("{head}0"))
 }
 
-fn read_marks(row: &Row<'_>) -> rusqlite::Result<ModeMarks> {
-    Ok(ModeMarks {
-        exclusive: read_mark(row, 0)?,
-        shared: read_mark(row, 1)?,
-        optimistic: read_mark(row, 2)?,
+fn read_fences(row: &Row<'_>) -> rusqlite::Result<ModeFences> {
+    Ok(ModeFences {
+        exclusive: read_fence(row, 0)?,
+        shared: read_fence(row, 1)?,
+        optimistic: read_fence(row, 2)?,
     })
 }
 
 /// Reads a high-water mark. Only 0 means "never seen"; any other invalid fence is corruption and must fail.
-fn read_mark(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<Fence>> {
+fn read_fence(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<Fence>> {
     match row.get(column)? {
         0 => Ok(None),
         number => fence(number, column).map(Some),

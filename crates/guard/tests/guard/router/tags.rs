@@ -29,7 +29,7 @@ async fn only_a_person_or_an_unguarded_route_changes_a_row_through_the_pool() {
         assert_eq!(shop.send(line, &shop.after_reading("/products/1").await, "").await.status, 500, "{line}");
         assert_eq!(shop.price().await, before);
 
-        // These requests use each connection that the agent has marked.
+        // These requests use each connection that the agent has tagged.
         for _ in 0..shop.pool.size() {
             assert_eq!(shop.send(line, PERSON, "").await.status, 200, "{line}");
         }
@@ -100,7 +100,7 @@ async fn no_method_of_the_pool_lets_an_agent_write_unchecked() {
 }
 
 #[tokio::test]
-async fn a_read_with_a_clients_header_is_marked_without_a_login() {
+async fn a_read_with_a_clients_header_is_tagged_without_a_login() {
     let shop = Shop::start(products().route("/raise", get(raise))).await;
     let before = shop.price().await;
 
@@ -127,7 +127,7 @@ async fn an_agent_cannot_open_a_websocket_that_is_not_unguarded() {
 }
 
 #[tokio::test]
-async fn a_pool_without_marks_closes_the_service_to_agents() {
+async fn a_pool_without_tags_closes_the_service_to_agents() {
     let shop = Shop::on(sqlx::postgres::PgPoolOptions::new(), products().put(PRODUCT, edit)).await;
     shop.protect().await;
     let (line, body) = ("PUT /products/1", r#"{"cents": 90}"#);

@@ -1,4 +1,4 @@
-//! The oracle for one object: its versions, and the version from which each field of each agent's copy came.
+//! The oracle for one object: its versions, and the version from which each field of each agent's read result came.
 use super::{Fault, Limit, Verdict};
 use crate::scenarios::interleavings::fakes::{Fields, Object};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ pub(crate) enum Writer {
     Racing,
 }
 
-/// The kind of response from which a field of a copy came.
+/// The kind of response from which a field of a read result came.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     Object,
@@ -39,7 +39,7 @@ pub(crate) enum Effect {
     Ambiguous,
 }
 
-/// A response that describes the object. Whatever its effect, it gives a copy to an agent that has none.
+/// A response that describes the object. Whatever its effect, it gives a read result to an agent that has none.
 pub(crate) struct Sight {
     pub(crate) effect: Effect,
     pub(crate) source: Source,
@@ -61,7 +61,7 @@ struct Reads {
     /// Whether one of them is certain to count as a read.
     is_certain: bool,
     has_written_since: bool,
-    /// Whether one has shown a change since the run's last rejection, although the run had a copy.
+    /// Whether one has shown a change since the run's last rejection, although the run had a read result.
     has_shown_change: bool,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Oracle {
     edits: BTreeMap<usize, bool>,
     fields: &'static [&'static str],
     versions: Vec<(Writer, Object)>,
-    copies: BTreeMap<usize, BTreeMap<&'static str, Origin>>,
+    held_reads: BTreeMap<usize, BTreeMap<&'static str, Origin>>,
     have_looked: BTreeSet<usize>,
     is_only_probed: bool,
     reading_again: BTreeSet<usize>,
@@ -87,7 +87,7 @@ impl Oracle {
             edits: BTreeMap::new(),
             fields,
             versions,
-            copies: BTreeMap::new(),
+            held_reads: BTreeMap::new(),
             have_looked: BTreeSet::new(),
             is_only_probed: true,
             reading_again: BTreeSet::new(),
@@ -132,10 +132,10 @@ impl Oracle {
         self.fields.iter().copied().filter(|it| result.get(it) != self.current().fields.get(it)).collect()
     }
 
-    /// Returns the fields in which a write would replace a value that the agent's copy lacks.
+    /// Returns the fields in which a write would replace a value that the agent's read result lacks.
     fn erased(&self, run: usize, result: &Fields) -> Vec<(&'static str, Origin)> {
         let origins =
-            self.altered(result).into_iter().filter_map(|it| Some((it, self.copies.get(&run)?[it])));
+            self.altered(result).into_iter().filter_map(|it| Some((it, self.held_reads.get(&run)?[it])));
         origins.filter(|(field, origin)| self.has_changed(origin.version, field)).collect()
     }
 
@@ -155,16 +155,18 @@ impl Oracle {
         self.reading_again.insert(run);
     }
 
-    fn copy(&mut self, run: usize) -> &mut BTreeMap<&'static str, Origin> {
+    fn held_read(&mut self, run: usize) -> &mut BTreeMap<&'static str, Origin> {
         let omitted = Origin { version: self.latest(), source: Source::Omitted, assumed: None };
-        self.copies.entry(run).or_insert_with(|| self.fields.iter().map(|field| (*field, omitted)).collect())
+        self.held_reads
+            .entry(run)
+            .or_insert_with(|| self.fields.iter().map(|field| (*field, omitted)).collect())
     }
 
     fn count_read(&mut self, run: usize, effect: Effect) {
-        let has_old_copy = self
-            .copies
+        let has_old_read = self
+            .held_reads
             .get(&run)
-            .is_some_and(|copy| copy.values().any(|origin| origin.version < self.latest()));
+            .is_some_and(|held_read| held_read.values().any(|origin| origin.version < self.latest()));
         let reads = self.reads.entry(run).or_default();
         reads.count += 1;
         reads.is_certain |= effect == Effect::Read;
@@ -172,16 +174,16 @@ impl Oracle {
         if self.reading_again.contains(&run) {
             (reads.has_shown_change, reads.has_written_since) = (false, false);
         } else if effect == Effect::Read {
-            reads.has_shown_change |= has_old_copy;
+            reads.has_shown_change |= has_old_read;
             reads.has_written_since = false;
         }
     }
 
-    /// Returns the limit of a design that knows neither which copy a write comes from, nor from which run.
+    /// Returns the limit of a design that knows neither which read result a write comes from, nor from which run.
     fn excuse_by_reads(&self, run: usize) -> Option<Limit> {
         match self.reads.get(&run) {
             Some(reads) if reads.has_shown_change => Some(Limit::SeenInLaterRead),
-            Some(reads) if reads.count > 1 && reads.has_written_since => Some(Limit::TwoCopies),
+            Some(reads) if reads.count > 1 && reads.has_written_since => Some(Limit::TwoReads),
             Some(reads) if reads.is_certain => None,
             Some(_) | None => (!self.edits.is_empty()).then_some(Limit::UnreadEdit),
         }
@@ -192,11 +194,11 @@ impl Oracle {
         if has_content {
             self.count_read(run, sight.effect);
         }
-        let counts = (has_content && self.reading_again.remove(&run)) || !self.copies.contains_key(&run);
+        let counts = (has_content && self.reading_again.remove(&run)) || !self.held_reads.contains_key(&run);
         self.have_looked.extend((has_content || sight.effect == Effect::Look).then_some(run));
         self.is_only_probed &= sight.effect == Effect::Probe;
         let version = self.latest();
-        for (_, origin) in self.copy(run).iter_mut().filter(|(field, _)| sight.fields.contains(field)) {
+        for (_, origin) in self.held_read(run).iter_mut().filter(|(field, _)| sight.fields.contains(field)) {
             if counts || sight.effect == Effect::Read {
                 *origin = Origin { version, source: sight.source, assumed: None };
             } else if let Effect::Uncounted(limit) = sight.effect {
@@ -251,7 +253,7 @@ impl Oracle {
         let latest = self.latest();
         if self.versions[latest].0 == Writer::Racing {
             for field in self.altered(&self.versions[latest - 1].1.fields) {
-                self.copy(run).get_mut(field).unwrap().assumed = Some((latest, Limit::RaceTakenAsOwn));
+                self.held_read(run).get_mut(field).unwrap().assumed = Some((latest, Limit::RaceTakenAsOwn));
             }
         }
     }
@@ -264,7 +266,7 @@ impl Oracle {
             excuse.map_or(Verdict::Fault(Fault::LostUpdate), Verdict::ExcusedLoss)
         });
         let is_blind =
-            !self.copies.contains_key(&run) && altered.iter().any(|field| self.has_changed(0, field));
+            !self.held_reads.contains_key(&run) && altered.iter().any(|field| self.has_changed(0, field));
         let replaces_edit = self.is_opaque() && self.edits.get(&self.latest()) == Some(&true);
         let of_blind = if replaces_edit {
             Verdict::Fault(Fault::LostUpdate)
@@ -284,17 +286,17 @@ impl Oracle {
             self.edits.extend((!result.fields.is_empty()).then_some((version, reads.is_certain)));
         }
         let origin = Origin { version, source: Source::Object, assumed: None };
-        self.copy(run).extend(altered.into_iter().map(|field| (field, origin)));
+        self.held_read(run).extend(altered.into_iter().map(|field| (field, origin)));
         verdict.unwrap_or(Verdict::SafeWrite)
     }
 
     fn excuse_rejection(&self, run: usize, result: &Fields) -> Option<Limit> {
-        let (copy, altered) = (self.copies.get(&run)?, self.altered(result));
+        let (held_read, altered) = (self.held_reads.get(&run)?, self.altered(result));
         if result.is_empty() && altered.is_empty() {
             return None;
         }
-        let is_only_listed = copy.values().all(|origin| origin.source == Source::KubernetesList);
-        copy.iter().find_map(|(field, origin)| {
+        let is_only_listed = held_read.values().all(|origin| origin.source == Source::KubernetesList);
+        held_read.iter().find_map(|(field, origin)| {
             let basis = origin.assumed.map_or(origin.version, |(version, _)| version);
             match origin.assumed {
                 Some((_, limit)) if altered.contains(field) && self.has_changed(basis, field) => Some(limit),
@@ -323,13 +325,13 @@ impl Oracle {
         if is_heartbeat { Verdict::Fault(Fault::NeedlessRejection) } else { Verdict::LossPrevented }
     }
 
-    /// Checks a write that was answered from an earlier copy, and would have left `result`.
+    /// Checks a write that was answered from an earlier read result, and would have left `result`.
     pub(crate) fn replayed(&self, run: usize, result: &Fields) -> Verdict {
         let altered = self.altered(result);
         if altered.is_empty() || !self.erased(run, result).is_empty() {
             return Verdict::HarmlessReplay;
         }
-        let excuse = altered.iter().find_map(|field| self.copies.get(&run)?[field].assumed);
+        let excuse = altered.iter().find_map(|field| self.held_reads.get(&run)?[field].assumed);
         excuse.map_or(Verdict::Fault(Fault::DroppedWrite), |(_, limit)| Verdict::ExcusedReplay(limit))
     }
 }

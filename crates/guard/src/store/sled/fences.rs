@@ -3,19 +3,19 @@ use super::rows::{Rows, key, realm_key};
 use crate::{
     fence::{
         bindings,
-        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks},
+        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeFences},
     },
     realm::Realm,
 };
 use ringfence_protocol::{ApprovalId, Fence, LeaseId, Scope, claims::GrantClaims, id::ClusterId};
 
 /// Has no terminator, so that it also serves as a prefix.
-fn marks_key(realm: &Realm, scope: &str) -> String {
+fn fences_key(realm: &Realm, scope: &str) -> String {
     realm_key("marks", realm, &[]) + scope
 }
 
-const fn marks([exclusive, shared, optimistic]: [Option<Fence>; 3]) -> ModeMarks {
-    ModeMarks { exclusive, shared, optimistic }
+const fn fences([exclusive, shared, optimistic]: [Option<Fence>; 3]) -> ModeFences {
+    ModeFences { exclusive, shared, optimistic }
 }
 
 pub(super) fn withdrawal_key(cluster: ClusterId, approval: ApprovalId) -> String {
@@ -39,23 +39,23 @@ impl Rows {
 impl HighWaterMarks for Rows {
     type Error = sled::Error;
 
-    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> sled::Result<()> {
-        let (before, mut after) = (self.at(realm, scope.as_str())?, *marks);
+    fn raise(&mut self, realm: &Realm, scope: &Scope, fences: &ModeFences) -> sled::Result<()> {
+        let (before, mut after) = (self.at(realm, scope.as_str())?, *fences);
         after.raise(&before);
         if after == before {
             return Ok(());
         }
-        self.put(&marks_key(realm, scope.as_str()), &[after.exclusive, after.shared, after.optimistic])
+        self.put(&fences_key(realm, scope.as_str()), &[after.exclusive, after.shared, after.optimistic])
     }
 
-    fn at(&mut self, realm: &Realm, scope: &str) -> sled::Result<ModeMarks> {
-        Ok(self.get(&marks_key(realm, scope))?.map(marks).unwrap_or_default())
+    fn at(&mut self, realm: &Realm, scope: &str) -> sled::Result<ModeFences> {
+        Ok(self.get(&fences_key(realm, scope))?.map(fences).unwrap_or_default())
     }
 
-    fn under(&mut self, realm: &Realm, prefix: &str) -> sled::Result<ModeMarks> {
-        let mut greatest = ModeMarks::default();
-        for row in self.scan(&marks_key(realm, prefix)) {
-            greatest.raise(&marks(row?));
+    fn under(&mut self, realm: &Realm, prefix: &str) -> sled::Result<ModeFences> {
+        let mut greatest = ModeFences::default();
+        for row in self.scan(&fences_key(realm, prefix)) {
+            greatest.raise(&fences(row?));
         }
         Ok(greatest)
     }

@@ -1,4 +1,4 @@
-//! The copies of one object that the tasks of a run may hold.
+//! The read results of one object that the tasks of a run may hold.
 use super::object_state::StoredState;
 use crate::stored::digest::Digest;
 use alloc::{sync::Arc, vec::Vec};
@@ -9,7 +9,7 @@ const MAX_STALE_BODIES: usize = 8;
 
 /// No request names its task, so this follows from the order of the run's reads and writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Copies {
+pub(crate) struct HeldReads {
     /// The version of the latest read, even if that has not advanced the basis. 0 if there was none.
     pub(crate) last_read: u64,
     /// The digest of the state that it showed.
@@ -18,7 +18,7 @@ pub(crate) struct Copies {
     pub(crate) overlapping_writes: u8,
     /// The number of reads since the last write or rejection.
     pub(crate) reads: u8,
-    /// Whether a copy may have outlived a write. That lasts, because no later request shows whose copy it has.
+    /// Whether a read result may have outlived a write. That lasts, because no later request shows whose read result it has.
     pub(crate) is_shared: bool,
     /// Whether a write to a URL below the object may have changed it since the last read.
     pub(crate) has_action: bool,
@@ -26,16 +26,16 @@ pub(crate) struct Copies {
     stale_bodies: Option<Arc<[u64]>>,
     /// The last body that was rejected after the run had seen the change, or 0. It has not seen any further one.
     informed_body: u64,
-    /// The version of the oldest copy that a task may still hold beside a later one, or 0. Only a read that follows a
+    /// The version of the oldest read result that a task may still hold beside a later one, or 0. Only a read that follows a
     /// rejection advances it, because any other can be that of a task which merely checks its own write.
     pub(crate) oldest_read: u64,
-    /// Whether a call of `retry_on_conflict` has written the object since the last read, from a copy of its own.
+    /// Whether a call of `retry_on_conflict` has written the object since the last read, from a read result of its own.
     pub(crate) has_invocation_write: bool,
     /// The state from which each rejected body was built. It is unknown unless it has fields.
     body_sources: Vec<(u64, StoredState)>,
 }
 
-record_layout!(binary Copies {
+record_layout!(binary HeldReads {
     released { last_read, shown, overlapping_writes, reads, is_shared, has_action, [stale_bodies], informed_body }
     tagged { 1 => oldest_read since 18, 2 => has_invocation_write since 18, 3 => body_sources since 18 }
 });
@@ -45,7 +45,7 @@ fn digest_of(state: &StoredState) -> u64 {
     u64::from_le_bytes(core::array::from_fn(|index| bytes[index]))
 }
 
-impl Copies {
+impl HeldReads {
     pub(crate) fn add_read(&mut self, version: u64, state: &StoredState, overlapping_writes: usize) {
         self.reads = self.reads.saturating_add(1);
         if version >= self.last_read {
@@ -55,7 +55,7 @@ impl Copies {
         }
     }
 
-    /// Accounts for a write, which uses up one copy and leaves any other behind.
+    /// Accounts for a write, which uses up one read result and leaves any other behind.
     pub(crate) const fn add_write(&mut self) {
         self.is_shared |= self.reads > 1;
         self.reads = 0;

@@ -1,8 +1,8 @@
 //! Retries and failover for one request.
 //!
-//! [`Attempts`] sends the identical request to one node after another until a response arrives or the
-//! deadline passes. Each attempt gets at most a quarter of the remaining time before the next starts. Earlier
-//! attempts stay in flight, so a slow response still counts. A long poll spends its whole wait in one attempt
+//! [`Sends`] sends the identical request to one node after another until a response arrives or the
+//! deadline passes. Each send gets at most a quarter of the remaining time before the next starts. Earlier
+//! sends stay in flight, so a slow response still counts. A long poll spends its whole wait in one send
 //! as long as its node is alive.
 //!
 //! A request that may have taken effect is never reported as failed. This module does not interpret responses
@@ -28,21 +28,21 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Maximum concurrent attempts. The oldest is aborted beyond this, which happens after about three quarters
+/// Maximum concurrent sends. The oldest is aborted beyond this, which happens after about three quarters
 /// of the deadline.
-const MAX_CONCURRENT_ATTEMPTS: usize = 5;
-/// Minimum attempt timeout that justifies another attempt.
-const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(10);
+const MAX_CONCURRENT_SENDS: usize = 5;
+/// Minimum send timeout that justifies another send.
+const MIN_SEND_TIMEOUT: Duration = Duration::from_millis(10);
 /// Maximum wait before trying the next node. A node guarantees a response within this time.
-const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time for a long poll, to cover network latency and the node's timers.
 const WAIT_SLACK: Duration = Duration::from_secs(1);
 /// Time after which a pending request is assumed to have been accepted by the node.
 const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
 
-/// Result of one attempt.
+/// Result of one send.
 #[derive(Debug)]
-struct AttemptResult {
+struct SendResult {
     number: u32,
     node: usize,
     sent: BootInstant,
@@ -58,27 +58,27 @@ pub(crate) enum Step {
     Done(Result<Reply, Error>),
 }
 
-/// The attempts of one request. Dropping this aborts them all.
+/// The sends of one request. Dropping this aborts them all.
 #[derive(Debug)]
-pub(crate) struct Attempts {
+pub(crate) struct Sends {
     link: Arc<Link>,
     request: Arc<PreparedRequest>,
-    running: JoinSet<AttemptResult>,
+    running: JoinSet<SendResult>,
     oldest_first: VecDeque<AbortHandle>,
     newest_node: usize,
-    /// Time of the next attempt, if any.
+    /// Time of the next send, if any.
     next_at: Option<Instant>,
     /// The longest wait for a node before trying the next, unless the request is a long poll.
-    max_attempt_timeout: Duration,
+    max_send_timeout: Duration,
     backoff: Backoff,
     tries: u32,
-    /// Number of attempts that ended without a response and may have taken effect.
+    /// Number of sends that ended without a response and may have taken effect.
     unanswered: u32,
     last_problem: Option<Box<Problem>>,
     last: String,
 }
 
-impl Attempts {
+impl Sends {
     pub(crate) fn new(link: Arc<Link>, request: Arc<PreparedRequest>) -> Self {
         let nodes = link.ring.len();
         let backoff = if request.waits.is_zero() { Backoff::new(nodes) } else { Backoff::in_queue(nodes) };
@@ -89,18 +89,18 @@ impl Attempts {
             oldest_first: VecDeque::new(),
             newest_node: 0,
             next_at: Some(Instant::now()),
-            max_attempt_timeout: MAX_ATTEMPT_TIMEOUT,
+            max_send_timeout: MAX_SEND_TIMEOUT,
             backoff,
             tries: 0,
             unanswered: 0,
             last_problem: None,
-            last: "no attempt was made".to_owned(),
+            last: "nothing was sent".to_owned(),
         }
     }
 
     /// Tries the next node after at most this time, however distant the deadline is.
-    pub(crate) const fn limit_attempt_timeout(&mut self, max: Duration) {
-        self.max_attempt_timeout = max;
+    pub(crate) const fn limit_send_timeout(&mut self, max: Duration) {
+        self.max_send_timeout = max;
     }
 
     fn is_running(&self) -> bool {
@@ -110,7 +110,7 @@ impl Attempts {
     /// Retries until a response arrives or `until` is reached. Call again to extend the deadline.
     ///
     /// # Cancel safety
-    /// Cancel safe: in-flight attempts continue.
+    /// Cancel safe: in-flight sends continue.
     pub(crate) async fn outcome(&mut self, until: Instant) -> Result<Reply, Error> {
         loop {
             if let Step::Done(result) = self.step(until).await {
@@ -119,7 +119,7 @@ impl Attempts {
         }
     }
 
-    /// Runs until an attempt fails or the request completes. Cancel safe, like [`outcome`](Self::outcome).
+    /// Runs until a send fails or the request completes. Cancel safe, like [`outcome`](Self::outcome).
     pub(crate) async fn step(&mut self, until: Instant) -> Step {
         loop {
             let now = Instant::now();
@@ -142,7 +142,7 @@ impl Attempts {
                 biased;
                 // Cancel safe: `join_next` removes a task only when it returns.
                 Some(ended) = self.running.join_next() => {
-                    if let Some(step) = self.on_attempt_end(ended) {
+                    if let Some(step) = self.on_send_end(ended) {
                         return step;
                     }
                 }
@@ -151,17 +151,17 @@ impl Attempts {
         }
     }
 
-    /// Aborts all attempts and waits until they have stopped.
+    /// Aborts all sends and waits until they have stopped.
     pub(crate) async fn stop(mut self) {
         self.running.shutdown().await;
     }
 
-    /// Starts the next attempt. Returns whether the previous one timed out.
+    /// Starts the next send. Returns whether the previous one timed out.
     fn try_next(&mut self, until: Instant) -> bool {
         let now = Instant::now();
-        let attempt_limit = self.attempt_timeout(until.saturating_duration_since(now));
-        if attempt_limit < MIN_ATTEMPT_TIMEOUT {
-            // Only wait for in-flight attempts. Retries resume if the caller extends the deadline.
+        let send_limit = self.send_timeout(until.saturating_duration_since(now));
+        if send_limit < MIN_SEND_TIMEOUT {
+            // Only wait for in-flight sends. Retries resume if the caller extends the deadline.
             self.next_at = Some(until);
             return false;
         }
@@ -170,21 +170,21 @@ impl Attempts {
             self.link.ring.avoid(self.newest_node);
             self.last = format!("{} did not respond in time", self.link.ring.url(self.newest_node));
         }
-        if self.running.len() >= MAX_CONCURRENT_ATTEMPTS
+        if self.running.len() >= MAX_CONCURRENT_SENDS
             && let Some(oldest) = self.oldest_first.pop_front()
         {
             oldest.abort();
         }
         self.start(self.link.ring.preferred());
-        self.next_at = Some(now + attempt_limit);
+        self.next_at = Some(now + send_limit);
         timeouts
     }
 
     /// Returns how long to wait for a node before trying the next.
-    fn attempt_timeout(&self, left: Duration) -> Duration {
+    fn send_timeout(&self, left: Duration) -> Duration {
         match self.request.waits {
-            Duration::ZERO => (left / 4).min(self.max_attempt_timeout),
-            wait => left.min(wait.saturating_add(MAX_ATTEMPT_TIMEOUT).saturating_add(WAIT_SLACK)),
+            Duration::ZERO => (left / 4).min(self.max_send_timeout),
+            wait => left.min(wait.saturating_add(MAX_SEND_TIMEOUT).saturating_add(WAIT_SLACK)),
         }
     }
 
@@ -197,18 +197,18 @@ impl Attempts {
         let task = self.running.spawn(async move {
             let result =
                 if waits { with_liveness_probe(exchange, &link, node).await } else { exchange.await };
-            AttemptResult { number, node, sent, result }
+            SendResult { number, node, sent, result }
         });
         self.oldest_first.push_back(task);
     }
 
-    fn on_attempt_end(&mut self, ended: Result<AttemptResult, JoinError>) -> Option<Step> {
+    fn on_send_end(&mut self, ended: Result<SendResult, JoinError>) -> Option<Step> {
         self.oldest_first.retain(|task| !task.is_finished());
         let tried = match ended {
             Ok(tried) => tried,
             Err(error) => {
                 self.unanswered += 1;
-                // An aborted attempt was already reported when its successor started.
+                // An aborted send was already reported when its successor started.
                 return error.is_panic().then(|| self.failed_task(&error));
             }
         };
@@ -249,7 +249,7 @@ impl Attempts {
                 self.last = format!("{}: {problem}", self.link.ring.url(node));
                 // A queued request fails over immediately to keep its position.
                 let asked = requested_delay(&problem).filter(|_| self.request.waits.is_zero());
-                let wait = asked.map(|wait| wait.min(MAX_ATTEMPT_TIMEOUT / 2));
+                let wait = asked.map(|wait| wait.min(MAX_SEND_TIMEOUT / 2));
                 self.last_problem = Some(problem);
                 Some(self.schedule_retry(node, newest, false, wait))
             }
@@ -275,10 +275,10 @@ impl Attempts {
         }
     }
 
-    /// Schedules the next attempt, unless a newer one is in flight and its timeout applies.
+    /// Schedules the next send, unless a newer one is in flight and its timeout applies.
     fn schedule_retry(&mut self, node: usize, newest: bool, elsewhere: bool, wait: Option<Duration>) -> Step {
         self.link.ring.avoid(node);
-        tracing::debug!(tries = self.tries, last = %self.last, "request attempt failed");
+        tracing::debug!(tries = self.tries, last = %self.last, "request failed");
         if newest && self.next_at.is_some() {
             let pause = self.backoff.after_failure(elsewhere).max(wait.unwrap_or_default());
             self.next_at = Some(Instant::now() + pause);
