@@ -4,8 +4,6 @@ import json
 import re
 from collections.abc import Iterator
 
-from harness import REPOSITORY
-
 from . import rust
 from .markdown import code_list, table
 
@@ -20,7 +18,7 @@ The Rust guard reports to
 SOURCES = {
     "Node": ["src/**/*.rs", "crates/process/src/*.rs"],
     "Gateway": ["crates/gateway/src/**/*.rs", "crates/process/src/*.rs"],
-    "Rust guard": ["crates/guard/src/telemetry.rs"],
+    "Rust guard": ["crates/guard/src/telemetry/*.rs"],
 }
 
 
@@ -43,8 +41,7 @@ def row(source: str, name: str) -> list[str]:
 def render() -> Iterator[str]:
     yield INTRODUCTION
     for title, patterns in SOURCES.items():
-        files = (str(file.relative_to(REPOSITORY)) for each in patterns for file in REPOSITORY.glob(each))
-        source = "".join(with_literal_names(rust.read(file)) for file in files)
+        source = "".join(with_literal_names(rust.read(pattern)) for pattern in patterns)
         names = sorted(set(re.findall(r'(?:counter|gauge|histogram)!\(\s*"(ringfence_\w+)"', source)))
         yield f"## {title}"
         yield table(["Metric", "Type", "Labels", "Description"], (row(source, name) for name in names))

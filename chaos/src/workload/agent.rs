@@ -82,7 +82,7 @@ impl Agent {
         while self.run.is_none() && !self.should_stop() {
             match self.stage.access.create_run().await {
                 Ok((run, token)) => {
-                    self.members.marker_unchanged();
+                    self.members.mark_unchanged();
                     self.run = self.stage.access.agent(&token).ok().map(|client| (run, client));
                     self.token = token;
                 }
@@ -90,7 +90,7 @@ impl Agent {
             }
         }
         if self.members.has_changed().unwrap_or(false) {
-            self.members.marker_unchanged();
+            self.members.mark_unchanged();
             let client = self.stage.access.agent(&self.token).ok()?;
             self.run = self.run.take().map(|(run, _)| (run, client));
         }

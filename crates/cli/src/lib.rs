@@ -25,7 +25,7 @@ use std::{
 #[expect(missing_docs, reason = "clap would show a doc comment instead of the command's own help")]
 #[expect(private_interfaces, reason = "only this crate reads the arguments")]
 pub enum Command {
-    Demo(start::demo::args::DemoArgs),
+    Demo(demo::args::DemoArgs),
     DemoTarget(demo::target::TargetArgs),
     Ui(ui::UiArgs),
     #[command(hide = true)]

@@ -1,8 +1,7 @@
 //! Errors in the settings of a client.
-use crate::{
-    nodes::{NodeUrl, NodeUrlError},
-    token::Token,
-};
+#[cfg(feature = "tls-no-provider")]
+use crate::nodes::NodeUrl;
+use crate::nodes::NodeUrlError;
 use ringfence_protocol::Role;
 use std::{path::PathBuf, time::Duration};
 

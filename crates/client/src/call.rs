@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_send_sends_an_identical_request() {
+    fn every_send_is_identical() {
         let call = Call::post("/v1/runs", &serde_json::json!({"name": "n"}));
         let outgoing = call.outgoing(Some(&HeaderValue::from_static("Bearer t"))).unwrap();
         let node = "http://a:1".parse().unwrap();

@@ -52,9 +52,9 @@ pub(crate) struct CancelOnDrop(Option<PendingCancel>);
 
 #[derive(Debug)]
 struct PendingCancel {
-    pub(crate) client: Client,
-    pub(crate) run: Option<RunId>,
-    pub(crate) key: IdempotencyKey,
+    client: Client,
+    run: Option<RunId>,
+    key: IdempotencyKey,
     runtime: Handle,
 }
 

@@ -6,7 +6,7 @@ const CREATED_HEADER: &str = "ringfence-created";
 /// Ends a list that lacks some resources.
 const CUT: &str = "*";
 
-/// The earlier request behind [`JobError::AlreadyWritten`](super::JobError::AlreadyWritten).
+/// The earlier request behind [`JobError::AlreadyWritten`](crate::job::JobError::AlreadyWritten).
 #[derive(Debug, Clone, Default)]
 pub struct FirstWrite {
     /// Its response, if the service can still return it.

@@ -112,10 +112,10 @@ impl JobError {
 #[derive(Deserialize)]
 struct Coded {
     pub(crate) error: String,
-    pub(crate) detail: String,
+    detail: String,
     #[serde(rename = "category")]
     _category: String,
-    pub(crate) resource: Option<String>,
+    resource: Option<String>,
 }
 
 /// Returns the code of a guard's or the gateway's error. A preset's error format has it only in a header.

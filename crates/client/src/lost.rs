@@ -33,7 +33,8 @@ pub enum Lost {
     /// The local owner released the lease.
     #[error("the lease was released")]
     Released,
-    /// A freeze with this reason stops the lease, which is still held. Only [`LeaseView::check`] returns this.
+    /// A freeze with this reason stops the lease, which is still held. Only
+    /// [`LeaseView::check`](crate::LeaseView::check) returns this.
     #[error("agents are frozen ({0}); wait until an admin or approver has run `ringfence unfreeze`")]
     Frozen(String),
 }

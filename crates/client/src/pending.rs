@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 pub struct PendingApproval(Arc<ApprovalId>);
 
 impl PendingApproval {
-    /// Returns the ID of the request, for [`HeldJob::pause_for`].
+    /// Returns the ID of the request, for [`HeldJob::pause_for`](crate::job::HeldJob::pause_for).
     #[must_use]
     pub fn id(&self) -> ApprovalId {
         *self.0

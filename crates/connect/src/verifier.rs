@@ -11,7 +11,8 @@ use rustls::{
 };
 use std::{io, sync::Arc};
 
-/// `openssl req -x509` identifies a self-signed certificate as a CA, which the standard rules do not accept from a server.
+/// `openssl req -x509` identifies a self-signed certificate as a CA, which the standard rules do not accept from a
+/// server.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     standard: Arc<WebPkiServerVerifier>,

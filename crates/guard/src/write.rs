@@ -389,7 +389,7 @@ impl<S> Write<S> {
     }
 }
 
-impl<S: crate::transaction::InProcess> Write<S> {
+impl<S: InProcess> Write<S> {
     /// Returns the version that follows `current`, and that no restore can have lost. Returns `None` on overflow.
     ///
     /// On PostgreSQL, use the SQL function `ringfence.next_version`.

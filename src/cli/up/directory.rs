@@ -3,6 +3,7 @@ use crate::storage::lock::LockError;
 use ringfence_cli::shared::failure::Failure;
 use std::{
     fs::{self, DirBuilder},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 

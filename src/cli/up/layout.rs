@@ -12,7 +12,7 @@ use ringfence_cli::{
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpStream, ToSocketAddrs},
     ops::Range,
     path::{Path, PathBuf},
     time::Duration,

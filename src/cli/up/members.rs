@@ -3,7 +3,7 @@ use super::{
     layout::is_listening,
     nodes::{Nodes, POLL},
 };
-use crate::{config::Config, node::api_url};
+use crate::{clock, config::Config, node::api_url};
 use ringfence_cli::shared::{failure::Failure, local::LocalNode, output};
 use ringfence_client::Client;
 use ringfence_protocol::api::ClusterStatus;

@@ -31,7 +31,7 @@ use ringfence_cli::{
 };
 use ringfence_client::Client;
 use ringfence_protocol::{ErrorCode, Name, Role, api::CreateToken};
-use std::{collections::BTreeMap, fs, os::unix::fs::DirBuilderExt, path::Path, process::ExitCode};
+use std::{collections::BTreeMap, fs, path::Path, process::ExitCode};
 
 /// Runs the cluster until interrupted.
 ///

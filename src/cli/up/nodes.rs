@@ -1,11 +1,13 @@
 //! The node processes of a local cluster.
-use super::layout::{is_listening, log_file};
+use super::{
+    args::UpArgs,
+    layout::{is_listening, log_file},
+};
 use ringfence_cli::shared::{failure::Failure, local::LocalNode, output};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    net::ToSocketAddrs,
     process::{ExitStatus, Stdio},
     time::Duration,
 };
@@ -29,11 +31,7 @@ impl Nodes {
     ///
     /// # Errors
     /// Fails if a port is in use or a process cannot be started.
-    pub(super) fn start(
-        nodes: Vec<LocalNode>,
-        bootstrap: bool,
-        args: &super::args::UpArgs,
-    ) -> Result<Self, Failure> {
+    pub(super) fn start(nodes: Vec<LocalNode>, bootstrap: bool, args: &UpArgs) -> Result<Self, Failure> {
         nodes.iter().try_for_each(require_free_ports)?;
         let mut running = Vec::new();
         for mut node in nodes {
@@ -119,7 +117,7 @@ fn signal(node: &LocalNode, signal: Signal) {
     }
 }
 
-fn spawn(node: &LocalNode, bootstrap: bool, args: &super::args::UpArgs) -> std::io::Result<Child> {
+fn spawn(node: &LocalNode, bootstrap: bool, args: &UpArgs) -> std::io::Result<Child> {
     log_file(node).parent().map_or(Ok(()), fs::create_dir_all)?;
     let log = File::options().create(true).append(true).open(log_file(node))?;
     let mut command = Command::new(std::env::current_exe()?);

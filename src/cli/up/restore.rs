@@ -1,6 +1,6 @@
 //! Restores a local cluster directory. Existing node data is renamed, never deleted.
 use super::{
-    directory::{locked, open_directory},
+    directory::{check_count, locked, open_directory},
     layout::Layout,
 };
 use crate::{
@@ -30,7 +30,7 @@ impl ClusterDirectory {
     /// # Errors
     /// Fails if the directory is in use or inaccessible.
     pub(in crate::cli) fn open(dir: &Path, nodes: Option<u16>, port: Option<u16>) -> Result<Self, Failure> {
-        super::directory::check_count(nodes)?;
+        check_count(nodes)?;
         let dir = open_directory(dir)?;
         let lock = DirectoryLock::acquire(&dir).map_err(|error| locked(&error))?;
         let layout = Layout::open(&dir, nodes, port, false)?;

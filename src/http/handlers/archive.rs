@@ -35,13 +35,13 @@ pub(crate) async fn read_state<T>(
     reference: Option<OperationRef<'_>>,
     mut read: impl FnMut(&State, &Subject, Now) -> Result<T, Refusal>,
 ) -> Result<(T, u64), ApiError> {
-    let read = call.read(consistency, |state, subject, now| {
+    let found = call.read(consistency, |state, subject, now| {
         Ok(match reference.and_then(|reference| state.lookup_for(subject, reference)) {
             None => ControlFlow::Break(read(state, subject, now)?),
             Some(key) => ControlFlow::Continue((key, Box::new(state.clone()), subject.clone(), now)),
         })
     });
-    match read.await? {
+    match found.await? {
         (ControlFlow::Break(value), index) => Ok((value, index)),
         (ControlFlow::Continue((key, mut state, subject, now)), index) => {
             let lookup = call.app.consensus.archive().lookup(vec![key], state.uncached_numbers()).await?;

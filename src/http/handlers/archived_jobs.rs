@@ -182,14 +182,14 @@ pub(super) async fn read_state<T>(
     id: RunId,
     read: impl Fn(&State, &Subject, Now) -> Result<T, Refusal>,
 ) -> Result<(T, u64), ApiError> {
-    let read = call.read(consistency, |state, subject, now| {
+    let found = call.read(consistency, |state, subject, now| {
         Ok(match state.missing_job_key(id) {
             None => ControlFlow::Break(read(state, subject, now)?),
             Some(_) => ControlFlow::Continue((Box::new(state.clone()), subject.clone(), now)),
         })
     });
 
-    match read.await? {
+    match found.await? {
         (ControlFlow::Break(value), index) => Ok((value, index)),
         (ControlFlow::Continue((state, subject, now)), index) => {
             let mut reader =

@@ -125,7 +125,8 @@ pub(crate) async fn extend(
 
 /// Let a run overwrite the changes in a scope that it has not seen.
 ///
-/// The run or its creator can call this. Later changes by other runs still conflict, and the next write of each object is flagged.
+/// The run or its creator can call this. Later changes by other runs still conflict, and the next write of each object
+/// is flagged.
 #[utoipa::path(post, path = "/v1/runs/{run}/accept", operation_id = "accept_changes", tag = "runs",
     params(("run" = RunId, Path, description = "Run ID.")), request_body = AcceptChanges,
     responses((status = 200, body = Run, description = "The changes are accepted.")))]

@@ -1,7 +1,7 @@
 //! Three tasks append to one note on hand-written routes with default settings, and retry after a rejection.
 //!
-//! A write loses an edit if it succeeds although the note has changed since its task's read result. At level 16 the cluster
-//! checks writes as release 0.1.9 did, so the same schedules also show that the oracle finds such losses.
+//! A write loses an edit if it succeeds although the note has changed since its task's read result. At level 16 the
+//! cluster checks writes as release 0.1.9 did, so the same schedules also show that the oracle finds such losses.
 use super::{
     fakes::{Fake, fresh, parts},
     oracle::{Fault, Limit, Verdict},

@@ -8,7 +8,7 @@ use super::{
 use crate::shared::{
     connection::{self, ConnectionArgs},
     failure::Failure,
-    input::flags,
+    input::{flags, values},
     output,
     signals::signal_exit_code,
 };
@@ -40,7 +40,7 @@ pub(crate) struct McpArgs {
     #[arg(long, value_name = "NAME")]
     upstream: Vec<String>,
     /// Scope that a new run may read and write; may be repeated. Default: any.
-    #[arg(long, value_name = "SCOPE", value_parser = crate::shared::input::values::explained::<Scope>)]
+    #[arg(long, value_name = "SCOPE", value_parser = values::explained::<Scope>)]
     allow: Vec<Scope>,
     /// Name of the agent. Processes with the same --name and --allow share a run, one at a time, and one that finds it
     /// busy gets a further one, with the same reads and budgets. Default: the run is not shared, and is named mcp.

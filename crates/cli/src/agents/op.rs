@@ -2,7 +2,7 @@
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
-    input::document::read_operation,
+    input::{document::read_operation, values::value},
     listing::Listing,
     options::{Key, Paging},
     runs::{RunArg, show_named},

@@ -2,7 +2,7 @@
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
-    input::flags::duration_ms,
+    input::{flags::duration_ms, values},
     listing::Listing,
     options::{Key, Paging},
     runs::RunArg,
@@ -77,7 +77,7 @@ pub(crate) enum RunCommand {
   ringfence exec --join cleanup -- ringfence run accept 'files/reports/tmp/**'")]
     Accept {
         /// Resource, or subtree that ends in `/**`.
-        #[arg(value_parser = crate::shared::input::values::explained::<Scope>)]
+        #[arg(value_parser = values::explained::<Scope>)]
         scope: Scope,
         /// ID of a run that you created, or name of a job that a worker holds. Not needed with a run credential.
         #[arg(long)]

@@ -71,7 +71,7 @@ struct Item {
     kind: Kind,
     resource: Scope,
     action: Option<Action>,
-    pub(crate) detail: Option<String>,
+    detail: Option<String>,
     /// What was changed, or for a rejection, what another writer had changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     description: Option<String>,

@@ -8,6 +8,7 @@ use super::{
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
+    input::values,
     output::{self, escape},
     progress, prompt,
     runs::RunArg,
@@ -48,7 +49,7 @@ pub(crate) struct UndoArgs {
     #[arg(long)]
     apply: bool,
     /// Resource, or subtree that ends in `/**`, to which the undo is limited; may be repeated. Default: all.
-    #[arg(long, value_parser = crate::shared::input::values::explained::<Scope>)]
+    #[arg(long, value_parser = values::explained::<Scope>)]
     scope: Vec<Scope>,
     /// Also undo the objects that the preview holds back. This can split related objects, or delete a last copy.
     #[arg(long)]

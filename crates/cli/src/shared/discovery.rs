@@ -1,6 +1,10 @@
 //! The search for a local cluster from the working directory upwards.
 use super::{
-    connection::ConnectionArgs, failure::Failure, gateway_store::Store, global::Global, local::upwards,
+    connection::ConnectionArgs,
+    failure::Failure,
+    gateway_store::{self, Store},
+    global::Global,
+    local::upwards,
 };
 use std::{fs::Metadata, os::unix::fs::MetadataExt, path::PathBuf, sync::OnceLock};
 
@@ -24,7 +28,7 @@ impl ConnectionArgs {
             (self.dir, self.shadowed_dir) = (found.next(), found.next());
 
             // The global cluster would not protect the upstreams of a project whose own cluster has yet to start.
-            if self.dir.is_none() && store::nearest_config().is_none() {
+            if self.dir.is_none() && gateway_store::nearest_config().is_none() {
                 self.dir = Global::existing().map(|global| global.dir);
             }
         }

@@ -1,6 +1,7 @@
 //! Prints an error with its next step, and chooses the exit code.
 use super::{
-    advice::Options, connection::ConnectionArgs, failure::Failure, output, runs::RunNames, show::optional,
+    advice::Options, connection::ConnectionArgs, failure::Failure, output, runs::RunNames, runtime::runtime,
+    show::optional,
 };
 use ringfence_client::{Error, Lost};
 use ringfence_protocol::{
@@ -45,7 +46,7 @@ impl Failure {
         };
 
         let runs = serde_json::json!([problem.conflicts, problem.cycle]).to_string();
-        let names = super::runtime::runtime().map(|runtime| runtime.block_on(RunNames::load(target, &runs)));
+        let names = runtime().map(|runtime| runtime.block_on(RunNames::load(target, &runs)));
         self.report_with(repeat, &names.unwrap_or_default())
     }
 

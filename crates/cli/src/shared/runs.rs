@@ -289,13 +289,13 @@ impl<'a> Listing<'a> {
             Some(RunArg::Id(id)) => Some(id),
             Some(RunArg::Job(name)) => {
                 let url_of = |run| self.clone().with("run", Some(run)).url(T::PATH);
-                let mut items = runs::list_of_job::<T>(self.client, &name, paging, url_of).await?;
+                let mut items = list_of_job::<T>(self.client, &name, paging, url_of).await?;
                 items.sort_by_key(|item| item.position().0);
                 items.dedup_by_key(|item| item.position().0);
-                return runs::show_list(target, how, items).await;
+                return show_list(target, how, items).await;
             }
         };
-        runs::show_named(target, how, &self.with("run", id).page::<T>(paging, how).await?).await
+        show_named(target, how, &self.with("run", id).page::<T>(paging, how).await?).await
     }
 }
 

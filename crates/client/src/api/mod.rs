@@ -204,7 +204,8 @@ impl Api<'_> {
         self.0.ask(keyed(call, key)).await
     }
 
-    /// Acquires a lease without keeping it alive. Use [`RunHandle::lease`](crate::RunHandle::lease) for automatic renewal.
+    /// Acquires a lease without keeping it alive. Use [`RunHandle::lease`](crate::RunHandle::lease) for automatic
+    /// renewal.
     ///
     /// A conflict returns `409 write_set_conflict` and is not retried. With `wait_ms`, the request joins the
     /// wait queue, is polled, and is renewed once when it is granted. If the connection breaks or the node stops, it

@@ -10,7 +10,7 @@ impl Client {
     /// Streams the tenant's fences after a revision. With `None`, starts with the currently held leases.
     ///
     /// If every node has compacted the revision, the stream restarts with the held leases and sets
-    /// [`EventBatch::began_anew`]. This is safe for high-water marks, which only increase.
+    /// [`EventBatch::began_anew`](crate::EventBatch::began_anew). This is safe for high-water marks, which only increase.
     #[must_use]
     pub fn fences(&self, after: Option<String>) -> Follow<FenceEvent> {
         Follow::new(Arc::clone(&self.link), self.credential.clone(), "/v1/fences".to_owned(), after, true)

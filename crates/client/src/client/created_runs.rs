@@ -104,7 +104,7 @@ impl CreatedRuns {
 
 impl CreatedRun {
     /// Returns the credit, counted up to now.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Credit> {
+    fn lock(&self) -> MutexGuard<'_, Credit> {
         let mut credit = self.credit.lock().unwrap_or_else(PoisonError::into_inner);
         if credit.waiters > 0 {
             let now = Instant::now();

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 /// The subscription of a client. It exists only while a lease is held.
 #[derive(Debug, Default)]
-pub(crate) struct Revocations(Mutex<Weak<Subscription>>);
+pub(crate) struct Revocations(pub(crate) Mutex<Weak<Subscription>>);
 
 #[derive(Debug)]
 pub(crate) struct Subscription {
@@ -19,7 +19,7 @@ pub(crate) struct Subscription {
 }
 
 #[derive(Debug, Default)]
-struct Ended {
+pub(crate) struct Ended {
     pub(crate) recent: VecDeque<Revocation>,
     pub(crate) credential: Option<Lost>,
 }

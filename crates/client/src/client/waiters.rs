@@ -60,7 +60,7 @@ type Report = dyn Fn(Option<&PolledLease>) + Send + Sync;
 
 /// The function that receives the state of a client's waiters.
 #[derive(Clone)]
-pub(crate) struct WaitObserver(Arc<Report>);
+pub(crate) struct WaitObserver(pub(crate) Arc<Report>);
 
 impl fmt::Debug for WaitObserver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -58,7 +58,8 @@ pub struct FollowState {
     pub trouble: Option<String>,
 }
 
-/// An event stream that reconnects automatically. See [`Client::fences`] and [`Client::watch`].
+/// An event stream that reconnects automatically. See [`Client::fences`](crate::Client::fences) and
+/// [`Client::watch`](crate::Client::watch).
 #[derive(Debug)]
 pub struct Follow<T> {
     pub(crate) link: Arc<Link>,

@@ -34,8 +34,8 @@ use std::{fmt, sync::Arc};
 /// retry, which has the same method and URL, until that succeeds. A PUT or PATCH with the rejected body passes only if it
 /// changes no column that the other writer has changed. Otherwise it needs the new read's `ETag` in `If-Match`.
 ///
-/// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is. The run knows nothing of a read result from
-/// another client or from before its start.
+/// A write with its own `If-Match`, `If-None-Match` or read position is sent as it is. The run knows nothing of a read
+/// result from another client or from before its start.
 ///
 /// # Several tasks
 ///
@@ -53,9 +53,10 @@ use std::{fmt, sync::Arc};
 ///
 /// # Errors and retries
 ///
-/// Pass a request's error to [`ErrorKind::of`]. A write that fails with [`ErrorKind::OutcomeUnknown`], or gets a 5xx
-/// status, may have taken effect. An equal request that follows it directly is its retry, and gets its key. So does each
-/// try of a [middleware](Self::with), and a copy from [`RequestBuilder::try_clone`].
+/// Pass a request's error to [`ErrorKind::of`](crate::ErrorKind::of). A write that fails with
+/// [`ErrorKind::OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown), or gets a 5xx status, may have taken effect. An
+/// equal request that follows it directly is its retry, and gets its key. So does each try of a
+/// [middleware](Self::with), and a copy from [`RequestBuilder::try_clone`].
 ///
 /// After another write, under another lease, or with another shard, region or host header, an equal request fails unsent
 /// with `idempotency_key_missing`. Set `Idempotency-Key` to the key in that error to retry, or to a new value to write

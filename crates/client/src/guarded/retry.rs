@@ -49,8 +49,8 @@ impl LeaseView {
     pub async fn retry_on_conflict<T, E: From<JobError>>(
         &self,
         http: &mut Http,
-        function: impl AsyncFnOnce(&mut Http) -> std::result::Result<T, E> + Clone,
-    ) -> std::result::Result<T, E> {
+        function: impl AsyncFnOnce(&mut Http) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
         // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure borrows.
         if http.lease.as_ref().map(Self::id) != Some(self.id()) {
             let detail = "the client for `retry_on_conflict` is not this lease's; pass one from `lease.http`, or in a job, \

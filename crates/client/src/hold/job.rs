@@ -1,6 +1,6 @@
 //! Jobs: an orchestrator reserves a job's write set, and a worker in another process takes it over.
 use super::{
-    held::HeldLease,
+    held::{Ending, HeldLease},
     keeper::Keeper,
     task,
     timing::{KeepAlive, Timing},
@@ -49,11 +49,11 @@ pub(crate) enum JobSource {
 /// write set for the next one.
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct TakenJob {
-    pub(crate) id: RunId,
+    id: RunId,
     attempt: u64,
     run: Run,
     client: Client,
-    pub(crate) lease: HeldLease,
+    lease: HeldLease,
     outcome: Outcome,
 }
 
@@ -166,12 +166,7 @@ impl Client {
     }
 
     /// Takes over a job, and fences out any earlier worker. If the future is dropped, the job can be taken again at once.
-    pub(crate) async fn take(
-        &self,
-        id: RunId,
-        terms: &TakeAssignment,
-        keep: KeepAlive,
-    ) -> Result<TakenJob, Error> {
+    async fn take(&self, id: RunId, terms: &TakeAssignment, keep: KeepAlive) -> Result<TakenJob, Error> {
         let timing = timing_of(terms, keep)?;
         let take = self.failed_takes.begin(id);
         let reply = match self.exchange(Call::post(format!("/v1/assignments/{id}/take"), terms)).await {
@@ -273,7 +268,7 @@ async fn keep_run(
     timing: Timing,
     owner: CancellationToken,
     outcome: Outcome,
-) -> Option<Result<super::held::Ending, Error>> {
+) -> Option<Result<Ending, Error>> {
     task::renew_until_dropped(&client, &view, timing, &owner, &Keeper::new(&client).changes()).await;
     // The local deadline comes first, so the cluster would not see that a limit has ended the attempt.
     let failure = match view.lost() {

@@ -58,7 +58,7 @@ impl Batch {
 
     /// Retries until a response arrives, all leases are lost or `stop` fires, then updates each lease. No
     /// send is in flight on return.
-    pub(crate) async fn send(self, client: Client, stop: CancellationToken) -> Acknowledgements {
+    pub(super) async fn send(self, client: Client, stop: CancellationToken) -> Acknowledgements {
         let mut sends = match client.sends(self.call()) {
             Ok(sends) => sends,
             Err(error) => {

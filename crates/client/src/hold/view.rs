@@ -121,7 +121,7 @@ pub(crate) struct LeaseExtension {
 
 #[derive(Debug)]
 struct Shared {
-    pub(crate) id: LeaseId,
+    id: LeaseId,
     run: RunId,
     fence: Fence,
     members: Vec<Scope>,
@@ -442,7 +442,7 @@ impl LeaseView {
         self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, LocalState> {
+    fn lock(&self) -> MutexGuard<'_, LocalState> {
         // Every update is a single assignment, so the state is consistent after a panic.
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

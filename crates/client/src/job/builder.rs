@@ -42,7 +42,7 @@ impl Client {
 #[must_use = "the job is not assigned until it is awaited"]
 pub struct JobBuilder {
     client: Client,
-    pub(crate) name: String,
+    name: String,
     write_set: WriteSet,
     workers: Vec<String>,
     allow: Option<Vec<String>>,

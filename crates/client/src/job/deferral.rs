@@ -30,7 +30,7 @@ struct State {
 pub(super) struct DeferredBegins(Mutex<State>);
 
 impl DeferredBegins {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -63,7 +63,7 @@ impl DeferredBegins {
         Ok(is_new)
     }
 
-    pub(crate) fn get(&self, step: &Reason) -> Option<Deferred> {
+    pub(super) fn get(&self, step: &Reason) -> Option<Deferred> {
         self.lock().pending.get(step).cloned()
     }
 

@@ -1,6 +1,6 @@
 //! The job that this process holds, the events that it records, and its end.
-use super::{deferral, known, refused, step_reads};
-use crate::{Error, Exchange, TakenJob, job_error::JobError};
+use super::{addresses::Moves, deferral, known, probe_results::Probes, refused, step_reads};
+use crate::{Error, Exchange, TakenJob, job_error::JobError, pending, route};
 use bytes::Bytes;
 use http::{HeaderValue, Request};
 use ringfence_protocol::{
@@ -26,8 +26,8 @@ pub struct HeldJob {
     pub(super) routing: route::RoutingNames,
     /// Whether the worker has listed the routing names, so that no probe looks for others.
     pub(super) is_routing_declared: bool,
-    pub(super) probes: Mutex<super::probe_results::Probes>,
-    pub(super) moves: Arc<super::addresses::Moves>,
+    pub(super) probes: Mutex<Probes>,
+    pub(super) moves: Arc<Moves>,
     /// The headers and parameters of this attempt's writes, by key. They include credentials, so they stay in memory.
     pub(super) sent_parts: Mutex<BTreeMap<String, Vec<route::Part>>>,
     /// The steps that this attempt is running, or that have returned.

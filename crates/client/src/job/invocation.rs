@@ -71,7 +71,8 @@ impl JobWrite<'_> {
 
     /// Prepares for the next invocation, which can decide on another write or on none.
     ///
-    /// If a send of the rejected write can still arrive, the cluster keeps its key, and does not finish the step without it.
+    /// If a send of the rejected write can still arrive, the cluster keeps its key, and does not finish the step
+    /// without it.
     #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "the call needs the HTTP client"))]
     pub(super) fn forget_conflict(&mut self) {
         // The request for approval has the old positions, so the next write needs another key.

@@ -15,7 +15,7 @@ impl KnownEntries {
         Self(Mutex::new((taken.attempt() == 1 && !is_incomplete).then(BTreeMap::new)))
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<u64, HistoryEntry>>> {
+    fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<u64, HistoryEntry>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -129,32 +129,3 @@ impl HeldJob {
         (found.result.records.contains_key(&entry.key) || self.is_guard_of(entry, found)).then_some(true)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::job::addresses::Moves;
-    use crate::job::addresses::replace_origin;
-    use serde_json::json;
-
-    #[test]
-    fn read_positions_follow_each_move_of_a_service() {
-        let declared = [("http://A.test:80/", "http://b.test"), ("http://b.test", "https://c.test:8443")];
-        let stored = json!({
-            "reads": {"http://a.test": "1", "http://b.test": "2", "http://a.test:81": "3"},
-            "read_urls": ["http://a.test/orders/7", "http://a.test.example/orders/7"],
-        });
-        let expected = json!({
-            "reads": {"https://c.test:8443": "1,2", "http://a.test:81": "3"},
-            "read_urls": ["https://c.test:8443/orders/7", "http://a.test.example/orders/7"],
-        });
-        assert_eq!(Moves::new(&declared).unwrap().translate_value(stored), expected);
-    }
-
-    #[test]
-    fn a_longer_origin_in_the_arguments_stays() {
-        let text = r#"["http://b.test/1","http://b.test:81/1","http://b.test"]"#;
-        let former = r#"["http://a.test/1","http://b.test:81/1","http://a.test"]"#;
-        assert_eq!(replace_origin(text, "http://b.test", "http://a.test"), former);
-    }
-}

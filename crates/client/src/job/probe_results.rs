@@ -8,7 +8,7 @@ type Key = (String, Vec<Part>);
 
 /// The probes of one origin, with the same values for the usual routing names.
 #[derive(Default)]
-struct Service {
+pub(super) struct Service {
     pub(super) idle_probes: usize,
     /// The IDs that writes have reached although no other part selected their database.
     pub(super) plain_guards: BTreeSet<Name>,

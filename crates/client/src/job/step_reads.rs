@@ -141,7 +141,7 @@ impl JobReads {
         task.restore(saved_in(stored).as_ref());
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

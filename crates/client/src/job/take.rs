@@ -1,9 +1,10 @@
 //! Taking a job, and the other requests about its history that need no worker.
-use super::{deferral, held::HeldJob, known, refused, step_reads};
+use super::{addresses::Moves, deferral, held::HeldJob, known, refused, step_reads};
 use crate::{
     Call, Client, Error, SendError,
     hold::JobSource,
     job_error::{JobError, invalid},
+    pending, route,
 };
 use bytes::Bytes;
 use http::{Request, Response};
@@ -102,8 +103,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
-        let (is_routing_declared, moves) =
-            (routing.is_some(), Arc::new(super::addresses::Moves::new(moved)?));
+        let (is_routing_declared, moves) = (routing.is_some(), Arc::new(Moves::new(moved)?));
         let routing = route::RoutingNames::new(routing.unwrap_or_default()).ok_or_else(|| {
             invalid("`routing` must list names of headers or query parameters, such as `X-Pool`")
         })?;

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     Client, Error, Http, LeaseView, Lost, TakenJob,
     clock::millis,
-    guarded,
+    guarded::{self, convert},
     hold::JobSource,
     job_error::{JobError, invalid},
     reads::RunReads,
@@ -79,7 +79,7 @@ pub struct WorkerBuilder {
     source: Result<JobSource, Error>,
     http: reqwest::ClientBuilder,
     terms: TakeAssignment,
-    pub(crate) name: Option<String>,
+    name: Option<String>,
     wait: Duration,
     routing: Option<Vec<String>>,
     moved: Vec<(String, String)>,
@@ -207,7 +207,7 @@ impl WorkerBuilder {
         Err(error)
     }
 
-    pub(crate) async fn take(mut self) -> Result<Job, JobError> {
+    async fn take(mut self) -> Result<Job, JobError> {
         self.terms.worker_name = self.name.map(|name| parse("worker name", &name)).transpose()?;
         let http = Http::new(
             self.http.retry(reqwest::retry::never()),
@@ -216,7 +216,7 @@ impl WorkerBuilder {
             guarded::WriteKeys::default(),
         )?;
         let sender = http.inner().clone();
-        let send = move |request| crate::guarded::convert::exchange(sender.clone(), request);
+        let send = move |request| convert::exchange(sender.clone(), request);
 
         let routing: Option<Vec<&str>> =
             self.routing.as_ref().map(|it| it.iter().map(String::as_str).collect());
@@ -480,7 +480,7 @@ impl JobWrite<'_> {
     pub async fn send(&mut self, request: RequestBuilder) -> Result<reqwest::Response, JobError> {
         let request = request.build().map_err(invalid)?;
         let url = request.url().clone();
-        let request = crate::guarded::convert::buffered(request).await.map_err(invalid)?;
-        Ok(crate::guarded::convert::response_of(self.to_guard(request).await?, url))
+        let request = convert::buffered(request).await.map_err(invalid)?;
+        Ok(convert::response_of(self.to_guard(request).await?, url))
     }
 }

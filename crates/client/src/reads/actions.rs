@@ -1,8 +1,8 @@
 //! Finds the read results that a task's own writes have outdated.
 //!
 //! A task's own changes do not conflict. So after `POST /orders` has lowered the stock of a product, a PUT of an earlier
-//! earlier read of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the PUT sends them
-//! back, so that its own resource conflicts if it is one of them.
+//! earlier read of that product would restore it. A guard lists such resources in `Ringfence-Changed`, and the PUT
+//! sends them back, so that its own resource conflicts if it is one of them.
 //!
 //! Without a whole list, only the URLs are left: `POST /orders/1/ship` can have changed `/orders/1`. A PUT there counts
 //! as another writer.

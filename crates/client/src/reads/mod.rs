@@ -17,8 +17,8 @@ use crate::{Error, ErrorKind, kind::Diagnosis};
 pub(crate) use actions::{ChangeEvent, is_write_event};
 use budget::{too_many_reads, try_fit_headers};
 use bytes::Bytes;
-pub(crate) use header::{CHECKED, Saved};
-use header::{DirectRead, PositionHeader, shorten_joined};
+pub(crate) use header::Saved;
+use header::{CHECKED, DirectRead, PositionHeader, shorten_joined};
 use http::{
     HeaderMap, HeaderValue, Method, Response, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_TYPE},
@@ -252,7 +252,8 @@ impl TaskReads {
         StepReads(self.clone())
     }
 
-    /// A replayed write outdates the read results that it has changed, as when it was sent. `target` is its method and URL.
+    /// A replayed write outdates the read results that it has changed, as when it was sent. `target` is its method and
+    /// URL.
     pub(crate) fn replay_requests(
         &self,
         target: Option<&str>,

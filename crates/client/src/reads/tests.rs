@@ -1,6 +1,7 @@
 //! The cases of `sdk/vectors/remembered-reads.json`, whose README explains them.
 use super::{header::FOREIGN, *};
 use serde_json::{Value, from_value};
+use std::collections::BTreeMap;
 
 pub(crate) fn cases_with(field: &str) -> Vec<Value> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../sdk/vectors/remembered-reads.json");

@@ -142,7 +142,7 @@ impl IntoFuture for RunBuilder {
 
 /// The steps of a run's end, which its handles and its task share.
 #[derive(Debug, Default)]
-struct End {
+pub(super) struct End {
     reason: OnceLock<&'static str>,
     /// Also gives up the run's leases, whose owners are its children.
     pub(super) requested: CancellationToken,
@@ -182,7 +182,7 @@ fn task_is_gone() -> Error {
 }
 
 #[derive(Debug)]
-struct Shared {
+pub(super) struct Shared {
     id: RunId,
     client: Client,
     pub(super) keeper: Keeper,
@@ -205,7 +205,7 @@ impl Drop for Shared {
 /// returned, and the leases then block others until they expire. So call [`end`](Self::end), or use
 /// [`Client::with_run`], which also covers an early `?`.
 #[derive(Debug, Clone)]
-pub struct RunHandle(Arc<Shared>);
+pub struct RunHandle(pub(super) Arc<Shared>);
 
 impl RunHandle {
     /// Returns the run's ID.

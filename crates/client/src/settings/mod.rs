@@ -1,5 +1,5 @@
 //! The settings with which a program finds its cluster. The CLI shares this code with [`Client::from_env`].
-pub(crate) mod directory;
+mod directory;
 
 pub use crate::build_error::SettingsError;
 pub use directory::{
@@ -223,7 +223,7 @@ mod tests {
 
     fn header(settings: &Settings) -> String {
         let client = settings.builder_for(Role::Orchestrator).unwrap().build().unwrap();
-        client.token.unwrap().header().to_str().unwrap().to_owned()
+        client.credential.token.unwrap().header().to_str().unwrap().to_owned()
     }
 
     #[test]

@@ -8,7 +8,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 #[cfg(feature = "tls-no-provider")]
-type Connector = hyper_rustls::HttpsConnector<HttpConnector>;
+pub(super) type Connector = hyper_rustls::HttpsConnector<HttpConnector>;
 
 #[cfg(not(feature = "tls-no-provider"))]
 pub(super) type Connector = HttpConnector;

@@ -8,9 +8,7 @@ mod frames;
 
 use crate::call::ResponseLimit;
 use bytes::Bytes;
-#[cfg(feature = "tls-no-provider")]
-use connector::Connector;
-use connector::IDLE_TIMEOUT;
+use connector::{Connector, IDLE_TIMEOUT};
 pub use error::SendError;
 use error::chain;
 use http_body_util::{BodyExt, Full, Limited, combinators::UnsyncBoxBody};

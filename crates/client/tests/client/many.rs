@@ -15,13 +15,13 @@ async fn many(run: &RunHandle, count: usize, ttl_ms: u64) -> Vec<RunLease> {
     let mut holds = JoinSet::new();
     for number in 0..count {
         let run = run.clone();
-        holds.spawn(async move { run.hold(hold(&format!("svc/{number}"), ttl_ms)).await.unwrap() });
+        holds.spawn(async move { lease(&run, &format!("svc/{number}"), ttl_ms).await });
     }
     holds.join_all().await
 }
 
 fn renewals(world: &World) -> usize {
-    [What::Renew, What::RenewMany].map(|what| world.cluster.seen(What::RenewMany).len()).iter().sum()
+    [What::Renew, What::RenewMany].map(|what| world.cluster.seen(what).len()).iter().sum()
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
 //! Fencing out the lost sends of a write to a guarded upstream.
 //!
-//! The rejection of a resend says nothing about a delayed send, whose handler may meet other rows. The resend has the same
-//! lease, so it cannot fence that send out either. Each send's grant therefore has a private scope, which a lookup with a
-//! fence of its own takes over. If that lookup finds no effect, the rejection is the outcome of every send.
+//! The rejection of a resend says nothing about a delayed send, whose handler may meet other rows. The resend has the
+//! same lease, so it cannot fence that send out either. Each send's grant therefore has a private scope, which a lookup
+//! with a fence of its own takes over. If that lookup finds no effect, the rejection is the outcome of every send.
 use super::state::{Gateway, calls::SendFencing};
 use crate::state::State;
 use ringfence_protocol::{OperationId, gateway::GuardedAttempt};

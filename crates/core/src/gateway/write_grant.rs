@@ -68,7 +68,7 @@ impl WriteGrant {
                 match decision {
                     Some(Decision::Held) => hold_everything(&mut claims),
                     Some(Decision::Approved(rule) | Decision::Counted(rule, _)) => {
-                        put_first(&mut claims, rule)
+                        put_first(&mut claims, rule);
                     }
                     None => {}
                 }

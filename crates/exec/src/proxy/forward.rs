@@ -173,7 +173,7 @@ impl Shared {
         response
     }
 
-    /// Sends a request to the gateway, and again while that restarts. It recognizes a second copy of one that `was_held`.
+    /// Sends a request to the gateway, and again while that restarts. It recognizes a resend of one that `was_held`.
     async fn send(
         &self,
         held: &Held,

@@ -27,7 +27,8 @@ enum EarlierSends {
 }
 
 impl Write<'_> {
-    /// Acts on a guard's rejection before it is reported. Returns whether a lookup has shown that it holds for every send.
+    /// Acts on a guard's rejection before it is reported. Returns whether a lookup has shown that it holds for every
+    /// send.
     pub(super) async fn take_rejection(
         &self,
         sent: &mut Sent,

@@ -1,7 +1,7 @@
 -- Who changed a resource, for an operator
 
 -- Lists the changes of a resource that its change records still hold, with one row for each transaction, newest first. A sum holds only the
--- newest change of each item. `is_whole_table` marks a record of the whole family, which need not have changed this resource.
+-- newest change of each item. `is_whole_table` flags a record of the whole family, which need not have changed this resource.
 CREATE FUNCTION ringfence.edits_of(resource text)
 RETURNS TABLE (changed_at timestamptz, actor text, run text, columns text[], inserted text[], deleted text[], is_whole_table boolean)
 LANGUAGE plpgsql STABLE STRICT SET jit = off AS $$

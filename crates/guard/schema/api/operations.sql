@@ -23,7 +23,7 @@ BEGIN
     -- This waits for an earlier holder's open write, whose record only a later query can see.
     claims := ringfence.expand_grant(claims);
     PERFORM ringfence.observe(claims);
-    -- A crash must not undo the fence. The row lock forces a flush even if an earlier commit has raised the marks.
+    -- A crash must not undo the fence. The row lock forces a flush even if an earlier commit has raised the high-water marks.
     PERFORM set_config('synchronous_commit', 'on', true) FROM ringfence.installation WHERE current_setting('synchronous_commit') = 'off' FOR KEY SHARE;
 
     now_unix_ms := ringfence.now_of(clock);

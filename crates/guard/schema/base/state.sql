@@ -43,7 +43,7 @@
 --   appended           Counts the first change records, and with `has_compacted` limits the work of compaction.
 --   counted_rows       A dot for each row of a person's statement.
 --   bulk_N             Set once a statement on table N has had many: `skipping` while rows await its statement trigger, then `recorded`.
---   passed             The start time of the last query that was found to have no agent's mark. It can outlast the transaction.
+--   passed             The start time of the last query that was found to have no agent's tag. It can outlast the transaction.
 --   counted_tables     The connection's list for `table_counts`. It outlasts the transaction.
 --   scanned_table      The argument of `shapes_or_rows`, during one fetch from the cursor `shapes`.
 --   defers_warnings    `on` while `protect_schema` calls `protect`.

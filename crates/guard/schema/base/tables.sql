@@ -31,7 +31,7 @@ CREATE TABLE ringfence.lives (
     witness bigint NOT NULL CHECK (witness BETWEEN 1 AND 9007199254740991)
 );
 
--- Leases without an exclusive scope that have ended other than by a release. Raising a mark would also reject the other holders
+-- Leases without an exclusive scope that have ended other than by a release. Raising a high-water mark would also reject the other holders
 -- of a shared or optimistic scope, so these leases are rejected by their ID. `fence` is the fence that the cluster assigned to the
 -- end of the lease.
 CREATE TABLE ringfence.ends (
@@ -50,7 +50,7 @@ CREATE TABLE ringfence.fence_holders (
     tenant text COLLATE "C" NOT NULL,
     fence bigint NOT NULL,
     lease text NOT NULL,
-    -- A hash of the scopes with which the lease was bound. Their marks need not rise again.
+    -- A hash of the scopes with which the lease was bound. Their high-water marks need not rise again.
     scopes_hash bigint,
     PRIMARY KEY (fence, cluster, tenant)
 );
@@ -92,8 +92,8 @@ CREATE TABLE ringfence.operations (
     -- The provider's ID for an external effect.
     reference text,
     -- The stored response. If a finished operation has none, `without_answer` is the reason: `too_large` or `retired`.
-    -- `rolled_back` marks an unknown outcome from `record_unknown`, which does not block its resource. Nor does `partial`, which
-    -- marks an unfinished write whose handler has committed. With `too_large`, `headers` has those of `kept_headers`.
+    -- `rolled_back` flags an unknown outcome from `record_unknown`, which does not block its resource. Nor does `partial`, which
+    -- flags an unfinished write whose handler has committed. With `too_large`, `headers` has those of `kept_headers`.
     status integer,
     headers jsonb,
     body bytea,

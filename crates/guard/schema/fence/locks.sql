@@ -17,7 +17,7 @@
 -- The mode is chosen before the wait, during which another transaction may raise the mark. A transaction that then no longer needs its
 -- exclusive lock releases all that it has just taken, by rolling back a block, and starts again. Otherwise all waiters would write in turn.
 
--- Returns the ID of the advisory lock for an idempotency key. The lock makes a second copy of a request wait for the outcome of
+-- Returns the ID of the advisory lock for an idempotency key. The lock makes a resend of a request wait for the outcome of
 -- the first. It is taken after the scope locks. Its name contains a line feed, which the name of a scope lock never does.
 CREATE FUNCTION ringfence.lock_of_key(of_cluster text, of_tenant text, of_principal text, of_key text) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS $$

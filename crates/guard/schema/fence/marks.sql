@@ -241,7 +241,7 @@ END $$;
 
 -- Returns those of the `candidates` whose mark must rise for their entry. The other parameters are those of `raise_marks`.
 --
--- Each copy of a gateway's write has an optimistic scope of its own, which only a lookup with a higher fence shares. That mark would
+-- Each send of a gateway's write has an optimistic scope of its own, which only a lookup with a higher fence shares. That mark would
 -- reject nothing, and would cost a row for every write.
 CREATE FUNCTION ringfence.rising_scopes(of_cluster text, of_tenant text, entries jsonb, of_fence bigint, candidates text[]) RETURNS text[]
 LANGUAGE plpgsql STABLE AS $$

@@ -1,17 +1,17 @@
 -- An agent's statements outside a guarded write
 --
 -- The triggers take a transaction without an admitted write for a person's. An agent could then change a protected row unchecked, through
--- an undeclared route or a helper with its own connection. So a guard marks each statement of an agent's request, in one of two ways:
+-- an undeclared route or a helper with its own connection. So a guard tags each statement of an agent's request, in one of two ways:
 --   - The comment `/*ringfence:agent*/` is among those that begin the query. A tracing library may put its own first.
 --   - `application_name` starts with `ringfence:agent`. This is for a driver that cannot add a comment. A pooler carries that setting
 --     from one server connection to the next, and would leave a custom one behind for a person's statement. An idle connection of
 --     sqlx has `ringfence:agent?`, because a caller can take it without any hook of the guard.
 --
 -- `current_query` copies the whole text, which would make a long INSERT or a script of many transactions quadratic. So the setting
--- `ringfence.passed` holds the start time of the last query whose text was found to have no mark. For a long query, it outlasts the
+-- `ringfence.passed` holds the start time of the last query whose text was found to have no tag. For a long query, it outlasts the
 -- transaction. No other query has that time, so a value that is left on a pooler's connection passes nothing.
 
--- Fails the change of a resource if its statement is marked. `append_change` skips this call in a transaction with an admitted write and for
+-- Fails the change of a resource if its statement is tagged. `append_change` skips this call in a transaction with an admitted write and for
 -- a person's ordinary statement, and `yield_to_people` repeats the conditions.
 CREATE FUNCTION ringfence.check_mark(resource text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE

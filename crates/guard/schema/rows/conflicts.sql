@@ -337,7 +337,7 @@ END $$;
 
 -- Builds a rejection that names the resources to read. They replace `%s` in `problem`.
 --
--- Only a direct read renews the position of a resource. Another service may have its URL, so no guard can tell that there is none.
+-- Only a direct read refreshes the position of a resource. Another service may have its URL, so no guard can tell that there is none.
 CREATE FUNCTION ringfence.conflict_rejection(error text, resources text[], problem text, attempt jsonb DEFAULT NULL) RETURNS jsonb
 LANGUAGE sql STABLE AS $$
     SELECT ringfence.refusal(error, jsonb_build_object('resource', resources[1], 'resources', resources[:64], 'detail',

@@ -18,7 +18,7 @@
 --   RESOURCE;body=POSITION      The request's body was first sent on the basis of this older position. See `same_body.sql`.
 --   reads=checked               Each resource with a direct read must not have changed, even if the write leaves it alone.
 --   writer=ID                   The writer whose own changes do not conflict.
---   RESOURCE;0=POSITION         They do if this is the route's resource, because the caller's copy is older. The position has no meaning.
+--   RESOURCE;0=POSITION         They do if this is the route's resource, because the caller's read is older. The position has no meaning.
 --
 -- A position can miss a change that its read has shown, as it does beside many open transactions. A version depends on no snapshot, so a
 -- resource that still has the version of its direct read does not conflict. If the version differs, the position decides.

@@ -1,6 +1,6 @@
 -- A rejected body that is sent again after a direct read
 --
--- The caller may have decided on the same body again, or may be repeating one that it has built from its old copy. The guard cannot tell
+-- The caller may have decided on the same body again, or may be repeating one that it has built from its old read. The guard cannot tell
 -- which, so it checks for the harm that the second could do. With `RESOURCE;body=POSITION`, the write passes unless it changes a column that
 -- another writer has changed since that position.
 
@@ -82,7 +82,7 @@ BEGIN
         FROM ringfence.position_items(header) AS sent JOIN unnest(written) AS listed ON sent.resource = listed.resource || ';body'
         WHERE sent.kind = 'body' ORDER BY listed.resource, sent.value
     LOOP
-        -- The copy of an outdated resource is older than the writer's own changes too.
+        -- The read of an outdated resource is older than the writer's own changes too.
         writer := CASE WHEN strpos(',' || header, ',' || item.resource || ';0=') = 0 THEN (ringfence.parse_positions(header)).writer END;
         others := ringfence.unseen_items(item.listed, ringfence.snapshot_of(item.read_position, ringfence.epoch()), writer::uuid,
             attempt @> '{"disregards_independent": true}');

@@ -80,7 +80,7 @@ BEGIN
     version := CASE WHEN stored_name IS NOT NULL THEN (ringfence.sum_changes(stored_name, tables.families)).version END;
 END $$;
 
--- Returns the version that a resource has if it exists, and the number of its own records. Unlike a bitmap scan, an index scan marks the
+-- Returns the version that a resource has if it exists, and the number of its own records. Unlike a bitmap scan, an index scan flags the
 -- entries of compacted records, so that later scans skip them.
 CREATE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
 LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$

@@ -1,7 +1,7 @@
 -- Admitting a write
 
 -- Calls `judge`, and raises a rejection as an error. Its SQLSTATE is `RF` followed by the HTTP status, and its DETAIL is the
--- verdict. The error aborts the transaction, which also undoes the marks that `judge` raised, so the caller rolls back and then
+-- verdict. The error aborts the transaction, which also undoes the fences that `judge` raised, so the caller rolls back and then
 -- commits a call of `observe`.
 CREATE FUNCTION ringfence.admit(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql AS $$
@@ -15,7 +15,7 @@ BEGIN
 END $$;
 
 -- Decides whether an attempt may write, and returns a verdict. If the attempt is permitted, this inserts its `running` record and
--- holds locks until the end of the transaction. A rejection is returned, not raised, so that the caller can commit the marks.
+-- holds locks until the end of the transaction. A rejection is returned, not raised, so that the caller can commit the fences.
 CREATE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     RETURN (ringfence.run_stages(ringfence.typed_attempt(attempt), attempt->'grant')).verdict;
@@ -166,7 +166,7 @@ END $$;
 --   is_latest         No record has a version above `version`, or is a deletion. Present only if `version` is given and the
 --                     resource is not protected.
 --
--- Other transactions cannot see an uncommitted record, so a copy of the request waits for the key's lock either way. The record is
+-- Other transactions cannot see an uncommitted record, so a resend of the request waits for the key's lock either way. The record is
 -- needed early only to claim an external effect, or to occupy a business key or an approval in its unique index.
 CREATE FUNCTION ringfence.enter_write(
     attempt ringfence.attempt, claims jsonb, spelling text, version bigint, OUT verdict jsonb, OUT handle text

@@ -26,7 +26,7 @@ BEGIN
     END IF;
 
     -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard that cannot
-    -- mark that connection leaves the outcome of such a write unknown, which it decides at the end.
+    -- tag that connection leaves the outcome of such a write unknown, which it decides at the end.
     IF NOT (ringfence.has_changed_subject() OR ringfence.has_notes()) THEN
         RETURN;
     END IF;

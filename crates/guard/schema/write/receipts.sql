@@ -154,7 +154,7 @@ BEGIN
 END $$;
 
 -- Returns `Ringfence-Changed`, a JSON array of the existing resources that the current write has changed. Its caller needs a new read
--- before it saves a copy of one. `*` ends a partial list. The limit is 1 KiB, because nginx has 4 KiB for all headers of a response.
+-- before it saves its read of one. `*` ends a partial list. The limit is 1 KiB, because nginx has 4 KiB for all headers of a response.
 CREATE FUNCTION ringfence.changed_header(state jsonb, written jsonb) RETURNS text LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     names jsonb := coalesce(jsonb_path_query_array(written, '$.changes[*] ? (@.kind != "created").resource'), '[]');

@@ -1,6 +1,6 @@
 -- Guarded writes to protected tables
 --
--- `compare_version` checks the version at admission, `open_write` marks the transaction as guarded, and `settle` checks the changed rows and
+-- `compare_version` checks the version at admission, `open_write` records the transaction as guarded, and `settle` checks the changed rows and
 -- the version again. By then the handler holds its row locks. So a person has either committed, which `settle` sees, or writes after the
 -- agent. The triggers only take notes, which leaves a handler no rejection to catch. A guard that sees its handler's errors sets
 -- `check_statements` in the attempt, and `check_row` then stops the handler before it acts on a change that will be rolled back.

@@ -169,7 +169,7 @@ BEGIN
 END $$;
 
 -- Raises the rejection of a write whose subject has changed since its admission. If its transaction has written to no protected table, the
--- handler may have made that change through a driver that the guard cannot mark. With `wrote_nothing`, the guard then calls `record_unknown`.
+-- handler may have made that change through a driver that the guard cannot tag. With `wrote_nothing`, the guard then calls `record_unknown`.
 CREATE FUNCTION ringfence.reject_changed_subject(attempt jsonb, verdict jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- An effect and a write that has committed have a record already.

@@ -27,5 +27,5 @@ pub(super) fn check_approval<R: Records<Error = E> + HighWaterMarks<Error = E>, 
     {
         return Ok(Err(Reason::ApprovalWithdrawn));
     }
-    Ok(approval::check(&approval.payload, attempt, now_unix_ms).map(|()| claims.operation))
+    Ok(statement::check(&approval.payload, attempt, now_unix_ms).map(|()| claims.operation))
 }

@@ -1,11 +1,10 @@
 //! The errors of the connection to the cluster.
-use crate::{Keys, verify::keys::KeysError};
-use ringfence_client::Client;
+use crate::verify::keys::KeysError;
 use std::error::Error;
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
-/// An error from [`Guard::connect`].
+/// An error from [`Guard::connect`](crate::Guard::connect).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
@@ -20,7 +19,7 @@ pub enum ConnectError {
     /// The store failed.
     #[error("failed to record the fences stream; check that the database is reachable and migrated")]
     Store(#[source] BoxError),
-    /// The function that was passed to [`Guard::connect_with`] failed.
+    /// The function that was passed to [`Guard::connect_with`](crate::Guard::connect_with) failed.
     #[error("failed to create the client for the cluster")]
     Client(#[source] BoxError),
 }

@@ -189,8 +189,8 @@ impl PendingLookup {
         transaction: &mut S,
         keys: Vec<String>,
     ) -> Result<LookupResult, GuardError<S::Error>> {
-        // Raising the high-water marks waits for an earlier holder's open write, and rejects its later ones. Optimistic holders do not
-        // exclude each other, so that takes an exclusive scope.
+        // Raising the high-water marks waits for an earlier holder's open write, and rejects its later ones. Optimistic
+        // holders do not exclude each other, so that takes an exclusive scope.
         let claims = self.grant.claims();
         transaction.observe(claims).await?;
         transaction.require_durable_commit().await?;

@@ -11,7 +11,7 @@ use tokio::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time for which a request waits for the first attempt to connect.
+/// Time for which a request waits for the first try to connect.
 const FIRST_TRY_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone)]
@@ -72,7 +72,7 @@ impl StartingGuard {
         if let Progress::Connected(guard) = &*self.progress.borrow() { Some(guard.clone()) } else { None }
     }
 
-    /// Like [`Self::get`], after waiting for up to 4 s if the first attempt to connect is still in progress.
+    /// Like [`Self::get`], after waiting for up to 4 s if the first try to connect is still in progress.
     pub async fn after_first_attempt(&self) -> Option<Guard> {
         let mut progress = self.progress.clone();
         drop(timeout(FIRST_TRY_WAIT, progress.wait_for(|it| !matches!(it, Progress::FirstTry))).await);

@@ -1,17 +1,18 @@
 //! Access to the service's store from the background tasks.
-#[cfg(feature = "cluster-no-provider")]
 use crate::guard::work::{TaskResult, Work};
 use crate::{
     Transaction, UndecidedCluster, effects::outbox::RECEIPTS, guard::StoreTask, telemetry::receipts,
     transaction::calls::MessageRequest,
 };
 use std::error::Error;
+#[cfg(any(test, feature = "sqlite", feature = "sled", feature = "postgres"))]
 use std::sync::Arc;
 
 /// Half of a node's default limit on a body, because a batch can exceed this by one receipt.
 const RECEIPT_BATCH_BYTES: u64 = 128 * 1024;
 
-/// A database in which [`Guard::connect`] can begin transactions. Implement it to use another connection pool.
+/// A database in which [`Guard::connect`](crate::Guard::connect) can begin transactions. Implement it to use another
+/// connection pool.
 pub trait SharedStore: Send + Sync + 'static {
     /// Begins a transaction and passes it to [`StoreTask::run`].
     fn run(&self, task: StoreTask) -> impl Future<Output = TaskResult> + Send;
@@ -152,8 +153,8 @@ mod tests {
         clock::ManualClock,
         effects::outbox::{OutboxMessage, UNSIGNED_RECEIPTS},
         guard::RetentionConfig,
-        store::poll_once,
         testing::TestGrants,
+        transaction::poll_once,
     };
     use metrics_exporter_prometheus::PrometheusBuilder;
     use ringfence_protocol::idempotency::IdempotencyKey;

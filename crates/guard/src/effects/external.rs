@@ -4,14 +4,15 @@
 //!
 //! An external effect cannot commit atomically with its operation record, so it takes three steps:
 //!
-//! 1. [`Guard::claim`] runs the admission checks and durably records the holder and deadline.
+//! 1. [`Guard::claim`](crate::Guard::claim) runs the admission checks and durably records the holder and deadline.
 //! 2. The service performs the effect, passing [`Claim::stable_key`] as the provider's idempotency key.
-//! 3. [`Guard::settle`] records the outcome.
+//! 3. [`Guard::settle`](crate::Guard::settle) records the outcome.
 //!
 //! Until then, retries fail with `operation_in_progress`. If the process crashes between steps 1 and 3, the
 //! operation becomes `unknown` at its deadline and is never re-executed automatically. Either the service
-//! looks up the outcome ([`ExternalEffect::with_lookup`]) or a person resolves it ([`Guard::resolve`]). Other writes
-//! to the resource are rejected in the meantime, because the call may still be in flight.
+//! looks up the outcome ([`ExternalEffect::with_lookup`]) or a person resolves it
+//! ([`Guard::resolve`](crate::Guard::resolve)). Other writes to the resource are rejected in the meantime, because the
+//! call may still be in flight.
 use crate::idempotency::{
     Record,
     attempt::Attempt,

@@ -26,8 +26,8 @@ pub struct Sender {
     pub key: Box<str>,
 }
 
-/// The topic for signed receipts. With it, [`Guard::outbox`] also returns the unsigned ones of other guards. Convert both
-/// for `POST /v1/audit` with [`receipt_for_cluster`](crate::receipt_for_cluster).
+/// The topic for signed receipts. With it, [`Guard::outbox`](crate::Guard::outbox) also returns the unsigned ones of
+/// other guards. Convert both for `POST /v1/audit` with [`receipt_for_cluster`](crate::receipt_for_cluster).
 pub const RECEIPTS: &str = "ringfence/receipts";
 /// The topic for receipts that are stored as the body of `POST /v1/audit`.
 pub(crate) const UNSIGNED_RECEIPTS: &str = "ringfence/receipts/2";

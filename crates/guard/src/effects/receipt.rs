@@ -257,7 +257,7 @@ fn hash_of(key: &str) -> String {
 #[derive(Deserialize)]
 struct ReceiptClaims {
     stage: api::Stage,
-    pub(crate) resource: ResourceId,
+    resource: ResourceId,
     action: Action,
     method: Option<String>,
     route: Option<String>,
@@ -275,9 +275,9 @@ struct ReceiptClaims {
     provider_reference: Option<String>,
     resulting_etag: Option<String>,
     status: Option<u16>,
-    pub(crate) error: Option<String>,
+    error: Option<String>,
     #[serde(flatten)]
-    pub(crate) written: Written,
+    written: Written,
     #[serde(default)]
     conflicts: Vec<ResourceChanges>,
 }

@@ -2,7 +2,6 @@
 use super::Guard;
 use crate::{
     error::GuardError,
-    fence::high_water_marks::HighWaterMarks,
     transaction::{InProcess, Transaction, poll_once},
 };
 use ringfence_protocol::api::TargetEvent;

@@ -223,8 +223,8 @@ impl Guard {
     /// Raises the high-water marks for a grant sent with a read, so that the store rejects older conflicting
     /// grants.
     ///
-    /// On PostgreSQL, a failed commit of a write loses its high-water marks. With your own transaction or with sqlx, call this
-    /// with the write's grant after such an error.
+    /// On PostgreSQL, a failed commit of a write loses its high-water marks. With your own transaction or with sqlx,
+    /// call this with the write's grant after such an error.
     ///
     /// # Errors
     /// Returns [`GuardError`] if the store fails. The high-water marks may not have been raised.

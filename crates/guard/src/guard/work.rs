@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The result of a [`StoreTask`].
+/// The result of a [`StoreTask`](crate::cluster::StoreTask).
 pub type TaskResult = Result<Vec<PendingMessage>, Box<dyn Error + Send + Sync>>;
 
 #[derive(Debug, Clone)]
@@ -26,7 +26,7 @@ pub(crate) enum Work {
     Retire,
     LookUp(Arc<PendingLookup>),
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-    Observe(crate::VerifiedGrant),
+    Observe(VerifiedGrant),
     ReadId,
     BeginRead(ReadRequest, Arc<OnceLock<BegunRead>>),
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]

@@ -1,5 +1,5 @@
 //! Recovery from a restored store or a recreated cluster.
-use crate::{FenceState, ModeFences, Realm, fence::high_water_marks::HighWaterMarks};
+use crate::{FenceState, ModeFences, Realm};
 use ringfence_protocol::{Fence, Mode, Tenant, claims::GrantClaims, id::ClusterId};
 use serde::{Deserialize, Serialize};
 
@@ -40,9 +40,9 @@ pub struct UndecidedCluster {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterDecision {
-    /// See [`Guard::adopt`].
+    /// See [`Guard::adopt`](crate::Guard::adopt).
     Adopt,
-    /// See [`Guard::discard`].
+    /// See [`Guard::discard`](crate::Guard::discard).
     Discard,
 }
 
@@ -52,8 +52,8 @@ pub enum ClusterDecision {
 pub(crate) struct History {
     pub(crate) version_floor: u64,
     /// The fence of each reseed that covered a whole tenant.
-    reseeds: Vec<(ClusterId, Tenant, Fence)>,
-    decisions: Vec<(ClusterId, Tenant, ClusterId, ClusterDecision)>,
+    pub(crate) reseeds: Vec<(ClusterId, Tenant, Fence)>,
+    pub(crate) decisions: Vec<(ClusterId, Tenant, ClusterId, ClusterDecision)>,
     /// The clusters whose grants have been seen, which the store takes from its incarnations.
     #[serde(skip)]
     pub(crate) clusters: Vec<ClusterId>,

@@ -79,7 +79,8 @@ impl AttemptParts {
             }
         }
 
-        let command = command.with_inputs(&self.command_headers, &self.query);
+        let query = self.query.missing_from(&command.form);
+        let command = command.with_inputs(&self.command_headers, query);
         let (command, extracted) = match self.sent.clone() {
             Some(mut sent) => {
                 sent.extent.clone_from(&command.extent);

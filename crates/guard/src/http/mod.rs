@@ -27,7 +27,7 @@ mod position_options;
 mod positions;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod protected;
-pub(crate) mod query;
+mod query;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod read_position;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]

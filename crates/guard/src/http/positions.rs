@@ -1,10 +1,10 @@
 //! A route's use of read positions.
-use super::position_options::DisregardsIndependent;
+use super::{position_options::DisregardsIndependent, route::Route};
 
 /// Makes each write check positions. A read has the `ETag` of its whole resource, so it is direct unless another read is
 /// declared to show more.
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
-pub(super) fn apply_defaults(routes: &mut [super::route::Route]) {
+pub(super) fn apply_defaults(routes: &mut [Route]) {
     let family = |resource: &'static str| -> Vec<&str> {
         resource.split('/').map(|segment| if segment.contains('{') { "{}" } else { segment }).collect()
     };
@@ -16,7 +16,7 @@ pub(super) fn apply_defaults(routes: &mut [super::route::Route]) {
     }
     // A read that is named by its response can be of any family.
     if !routes.iter().any(|route| route.positions.is_checked)
-        || routes.iter().any(super::route::Route::is_named_by_response)
+        || routes.iter().any(Route::is_named_by_response)
     {
         return;
     }
@@ -25,7 +25,7 @@ pub(super) fn apply_defaults(routes: &mut [super::route::Route]) {
     }
 }
 
-impl super::route::Route {
+impl Route {
     /// Declares a [direct](Self::direct) read whose URL does not name its resource, for example because it has a slug.
     ///
     /// The handler names the resource in the response header `Ringfence-Resource`.

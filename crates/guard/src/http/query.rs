@@ -1,5 +1,4 @@
 //! Query parameters. A handler can read them, so they must not escape the fingerprint.
-use crate::idempotency::command::Command;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -49,24 +48,6 @@ fn has_values(member: &Value, values: &[String]) -> bool {
         Value::Null | Value::Array(_) | Value::Object(_) => false,
     };
     items.len() == values.len() && items.iter().zip(values).all(is_equal)
-}
-
-impl Command {
-    /// Includes the declared headers, and the query parameters that the command does not contain already.
-    #[cfg(feature = "axum")]
-    pub(crate) fn with_inputs(
-        self,
-        headers: &[(&str, Option<String>)],
-        query: &crate::http::query::Query,
-    ) -> Self {
-        let query = query.missing_from(&self.form);
-        let command = self.with_headers(headers.iter().map(|(name, value)| (*name, value.as_deref())));
-        if query.is_empty() {
-            return command;
-        }
-        // A command that has got headers from its handler is wrapped once more.
-        Self { is_wrapped: !headers.is_empty(), ..command }.with_member("query", query.into())
-    }
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ impl<E: std::error::Error + 'static> From<GuardError<E>> for Rejection {
             tracing::error!(error = source as &dyn std::error::Error, "guard store failed");
         }
         #[cfg(any(feature = "postgres", feature = "sqlx"))]
-        if matches!(&error, GuardError::Store(source) if crate::postgres::is_outage(source)) {
+        if matches!(&error, GuardError::Store(source) if crate::postgres::driver::is_outage(source)) {
             let detail = "the database is unavailable; retry with the same idempotency key";
             return Problem::new(ErrorCode::Busy, detail).into();
         }

@@ -127,6 +127,21 @@ impl Command {
         self
     }
 
+    /// Includes the declared headers, and the query parameters that the command does not contain already.
+    #[cfg(feature = "axum")]
+    pub(crate) fn with_inputs(
+        self,
+        headers: &[(&str, Option<String>)],
+        query: serde_json::Map<String, Value>,
+    ) -> Self {
+        let command = self.with_headers(headers.iter().map(|(name, value)| (*name, value.as_deref())));
+        if query.is_empty() {
+            return command;
+        }
+        // A command that has got headers from its handler is wrapped once more.
+        Self { is_wrapped: !headers.is_empty(), ..command }.with_member("query", query.into())
+    }
+
     /// Adds a member beside `body`.
     pub(crate) fn with_member(mut self, name: &str, value: Value) -> Self {
         if !self.is_wrapped {

@@ -143,11 +143,11 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     }
 
     async fn reseed(&mut self, grant: &GrantClaims, scopes: &[Scope]) -> Result<Reseeded, GuardError<!>> {
-        local::reseed(&mut self.working.rows, grant, scopes).map_err(GuardError::Store)
+        history::reseed(&mut self.working.rows, grant, scopes).map_err(GuardError::Store)
     }
 
     async fn undecided_clusters(&mut self, realm: &Realm) -> Result<Vec<UndecidedCluster>, GuardError<!>> {
-        local::undecided_clusters(&mut self.working.rows, realm).map_err(GuardError::Store)
+        history::undecided_clusters(&mut self.working.rows, realm).map_err(GuardError::Store)
     }
 
     async fn decide_cluster(
@@ -156,7 +156,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         other: ClusterId,
         decision: ClusterDecision,
     ) -> Result<(), GuardError<!>> {
-        local::decide_cluster(&mut self.working.rows, realm, other, decision)
+        history::decide_cluster(&mut self.working.rows, realm, other, decision)
     }
 
     async fn fences_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences, GuardError<!>> {
@@ -177,7 +177,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         now_unix_ms: u64,
         limit: u32,
     ) -> Result<Vec<Record>, GuardError<!>> {
-        local::unknown_at(&mut self.working.rows, realm, now_unix_ms, limit).map_err(GuardError::Store)
+        history::unknown_at(&mut self.working.rows, realm, now_unix_ms, limit).map_err(GuardError::Store)
     }
 
     async fn changed_since(
@@ -220,7 +220,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     }
 
     async fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64, GuardError<!>> {
-        local::retire_before(&mut self.working.rows, realm, ended_unix_ms).map_err(GuardError::Store)
+        history::retire_before(&mut self.working.rows, realm, ended_unix_ms).map_err(GuardError::Store)
     }
 }
 

@@ -2,7 +2,7 @@
 //! still passes offline checks.
 //!
 //! This costs one cluster request per write, and only rejects grants that the guard would soon reject anyway.
-//! A service that follows the fence stream ([`Guard::learn`]) rarely needs it.
+//! A service that follows the fence stream ([`Guard::learn`](crate::Guard::learn)) rarely needs it.
 use super::keys::FetchError;
 use ringfence_protocol::{Problem, api::Verify};
 use std::pin::Pin;

@@ -5,19 +5,19 @@ use ringfence_protocol::{
 };
 use std::{fmt, sync::Arc};
 
-/// A grant whose signature, cluster and tenant were checked by a [`Verifier`].
+/// A grant whose signature, cluster and tenant were checked by a [`Verifier`](crate::Verifier).
 ///
 /// The grant may still be stale or expired. Each write checks that separately.
 #[derive(Clone, PartialEq, Eq)]
 pub struct VerifiedGrant(pub(crate) Arc<GrantPayload>);
 
-/// An approval whose signature, cluster and tenant were checked by a [`Verifier`].
+/// An approval whose signature, cluster and tenant were checked by a [`Verifier`](crate::Verifier).
 ///
 /// Admission separately checks that it matches the write.
 #[derive(Clone, PartialEq, Eq)]
 pub struct VerifiedApproval {
     pub(crate) payload: Arc<StatementPayload>,
-    /// The statement as it was sent, for [online verification](online).
+    /// The statement as it was sent, for [online verification](super::online).
     pub(crate) encoded: Arc<str>,
 }
 

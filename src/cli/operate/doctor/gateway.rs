@@ -1,5 +1,5 @@
 //! The doctor's checks of the gateway that `exec` would use from here.
-use super::assess::Finding;
+use super::assess::{Finding, PROBE_TIMEOUT};
 use ringfence_cli::{
     services::gateway::pinned,
     shared::{
@@ -53,10 +53,8 @@ async fn unreachable(url: &str, next: &str) -> Option<Finding> {
     let address = url.trim().parse::<http::Uri>().ok()?;
     let port = address.port_u16().unwrap_or(if address.scheme_str() == Some("https") { 443 } else { 80 });
     let connect = tokio::net::TcpStream::connect(format!("{}:{port}", address.host()?));
-    let cause = tokio::time::timeout(super::assess::PROBE_TIMEOUT, connect)
-        .await
-        .unwrap_or_else(|late| Err(late.into()))
-        .err()?;
+    let cause =
+        tokio::time::timeout(PROBE_TIMEOUT, connect).await.unwrap_or_else(|late| Err(late.into())).err()?;
     Some(Finding::fail(CHECK, format!("the gateway at {} does not respond: {cause}", url.trim()), next))
 }
 

@@ -2,7 +2,11 @@
 use crate::{
     agents::{shared_run::Agent, terms::Terms},
     shared::{
-        connection::ConnectionArgs, failure::Failure, input::scope::entry, local::URL_FILE, output,
+        connection::ConnectionArgs,
+        failure::Failure,
+        input::{scope::entry, values},
+        local::URL_FILE,
+        output,
         runs::RunArg,
     },
 };
@@ -109,7 +113,7 @@ impl RetryOptions {
 pub(crate) struct ExecArgs {
     /// Scope that the run may read and write; may be repeated. Those of --scope are included. Default: without
     /// --scope, any.
-    #[arg(long, value_name = "SCOPE", value_parser = crate::shared::input::values::explained::<Scope>)]
+    #[arg(long, value_name = "SCOPE", value_parser = values::explained::<Scope>)]
     allow: Vec<Scope>,
     /// Scope to lease for as long as the command runs; may be repeated. MODE is `exclusive` (default), `shared` or
     /// `optimistic`. ACTIONS is a comma-separated list.

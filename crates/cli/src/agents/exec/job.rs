@@ -4,7 +4,12 @@ use super::{
     once::CONFLICT,
     session::{Session, is_still_running, keep_alive},
 };
-use crate::shared::{connection::ConnectionArgs, failure::Failure, output, signals::Signals};
+use crate::shared::{
+    connection::ConnectionArgs,
+    failure::Failure,
+    output,
+    signals::{Signals, signal_exit_code},
+};
 use ringfence_client::{Client, Error, TakenJob, job::describe};
 use ringfence_exec::{process::supervisor::OwnRun, workspace::Workspace};
 use ringfence_protocol::{
@@ -25,7 +30,7 @@ pub(super) async fn run(
     mut signals: Signals,
 ) -> Result<ExitCode, Failure> {
     let taken = tokio::select! {
-        signal = signals.next() => return Ok(crate::shared::signals::signal_exit_code(signal)),
+        signal = signals.next() => return Ok(signal_exit_code(signal)),
         taken = take(id, job, caller) => taken,
     };
     let taken = match taken {

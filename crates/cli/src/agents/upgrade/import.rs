@@ -3,7 +3,7 @@
 //! A store has only a digest of each command. So the operation gets a command of its own with that digest, which the SDKs
 //! compare with their call. Each step starts from the operation's state, so an import can be repeated.
 use super::{
-    row::{Row, find},
+    row::{NOT_IMPORTED, Row, find},
     stores::{NOT_STORED, Records, Slot},
 };
 use ringfence_client::{Client, Error};
@@ -109,7 +109,7 @@ impl Importer<'_> {
             Err(error) if error.code() == Some(ErrorCode::KeyRetired) => {
                 Row::new(name, "retired", "the slot is past its retention, and never runs again")
             }
-            Err(error) => Row::new(name, super::row::NOT_IMPORTED, error.to_string()),
+            Err(error) => Row::new(name, NOT_IMPORTED, error.to_string()),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A slot has up to three files, written in this order: its key, its start and its ending. It has a further set for each
 //! further cluster, which Python keeps in `clusters/*/` and TypeScript under a number.
-use super::files::{files_in, is_hex, read};
+use super::files::{files_in, is_hex, read, unreadable};
 use crate::shared::failure::Failure;
 use ringfence_protocol::{Action, api::CompleteOperation};
 use serde::Deserialize;
@@ -117,7 +117,7 @@ pub(super) fn slots_in(directory: &Path) -> Result<Vec<Slot>, Failure> {
         let Some((kind, set, is_typescript)) = classify(&file) else { continue };
         let record: Record = read(&file)?;
         if !matches!(record.format, 1 | 2) {
-            return Err(super::files::unreadable(&file, &format!("its format is {}", record.format)));
+            return Err(unreadable(&file, &format!("its format is {}", record.format)));
         }
 
         let parts = record.slot.split_once(if is_typescript { ' ' } else { '/' });
@@ -125,7 +125,7 @@ pub(super) fn slots_in(directory: &Path) -> Result<Vec<Slot>, Failure> {
             .and_then(|(action, name)| Some((Some(action.parse::<Action>().ok()?), name.to_owned())))
             .unwrap_or_else(|| (None, record.slot.clone()));
         let records = slots.entry((action, name)).or_default().entry(set).or_default();
-        records.add(kind, record, is_typescript).map_err(|error| super::files::unreadable(&file, &error))?;
+        records.add(kind, record, is_typescript).map_err(|error| unreadable(&file, &error))?;
     }
 
     let slots = slots.into_iter();

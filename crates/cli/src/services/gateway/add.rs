@@ -1,11 +1,14 @@
 //! `ringfence gateway add`
-use super::address::Address;
+use super::{
+    address::Address,
+    text::{preset_help, print},
+};
 use crate::{
     access::policy::file::{PolicyFile, reported_upstreams},
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
-        gateway_store::{COPIES, KEY_ID, NewEntry, POLICY, SECRET, Store},
+        gateway_store::{self, COPIES, KEY_ID, NewEntry, POLICY, SECRET, Store},
         output, prompt, signals, token_access,
     },
 };
@@ -39,13 +42,13 @@ const RELOAD_POLL: Duration = Duration::from_millis(100);
   gh auth token | ringfence gateway add github
   ringfence gateway add s3 https://s3.eu-west-1.amazonaws.com --username ACCESS_KEY_ID")]
 pub(super) struct AddArgs {
-    #[arg(help = super::text::preset_help())]
+    #[arg(help = preset_help())]
     preset: Preset,
     /// Base URL of the API, or clone URL of a git repository. Default: the `origin` remote, or the hosted service.
     url: Option<String>,
     /// Name of the upstream, and first segment of its resources. Default: one that suits the preset.
     #[arg(long)]
-    pub(crate) name: Option<Name>,
+    name: Option<Name>,
     /// Access key ID for s3, or user for git and terraform. Default: the user in the URL, or `ringfence`.
     #[arg(long)]
     username: Option<String>,
@@ -143,7 +146,7 @@ impl AddArgs {
         let ca_file = self
             .upstream_ca_file
             .as_ref()
-            .map(|file| fs::metadata(file).and_then(|_| store::real_path(file)));
+            .map(|file| fs::metadata(file).and_then(|_| gateway_store::real_path(file)));
         let ca_file =
             ca_file.transpose().map_err(|error| Failure::Usage(format!("--upstream-ca-file: {error}")))?;
         let stanza = Stanza {
@@ -268,7 +271,7 @@ fn reject_connection_options() -> Result<(), Failure> {
 /// This takes the admin's token from the cluster's directory.
 async fn install_policy(entry: &NewEntry<'_>, dir: &Path) -> Result<(), Failure> {
     token_access::check(dir)?;
-    store::install_policies(&[entry.file(SECRET)], dir).await
+    super::starter_policies::install_policies(&[entry.file(SECRET)], dir).await
 }
 
 async fn add(
@@ -282,7 +285,7 @@ async fn add(
     let mut source = args.renewable.source(args.preset, &mut args.url)?;
     let address = Address::choose(args.preset, args.url.as_deref())?;
     file.parent().filter(|_| is_global).map_or(Ok(()), fs::create_dir_all).map_err(unusable)?;
-    let (store, old) = (Store::of(file).map_err(unusable)?, store::read(file).map_err(unusable)?);
+    let (store, old) = (Store::of(file).map_err(unusable)?, gateway_store::read(file).map_err(unusable)?);
     if is_global || args.replace {
         args.choose_name(&old, &address)?;
     }
@@ -316,7 +319,7 @@ async fn add(
     let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
     if args.replace {
         store.rewrite(&old, &text).map_err(unwritable)?;
-        return super::text::print(&format!(
+        return print(&format!(
             "Replaced the credential of `{name}`. A running gateway loads it within seconds."
         ));
     }
@@ -330,7 +333,7 @@ async fn add(
         install_policy(&entry, dir).await?;
     }
     store.rewrite(&old, &text).map_err(unwritable)?;
-    super::text::print(&format!(
+    print(&format!(
         "Added `{name}` to {}. Its secret is in {}.",
         file.display(),
         entry.file(SECRET).display()
@@ -341,7 +344,7 @@ async fn add(
     } else if is_global {
         connection.start_global()?;
         String::new()
-    } else if store::nearest_config().as_ref() == Some(&store.config) {
+    } else if gateway_store::nearest_config().as_ref() == Some(&store.config) {
         "start or restart `ringfence up`, and in another terminal ".to_owned()
     } else {
         format!("start `ringfence up --gateway {}`, and in another terminal ", file.display())

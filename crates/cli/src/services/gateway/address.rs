@@ -100,7 +100,7 @@ impl Address {
         }
     }
 
-    pub(crate) fn parse(preset: Preset, text: &str) -> Option<Self> {
+    fn parse(preset: Preset, text: &str) -> Option<Self> {
         if preset.is_added_by_repository()
             && let Some(url) = ringfence_exec::git::https_url(text.trim())
         {

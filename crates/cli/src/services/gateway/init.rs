@@ -1,5 +1,5 @@
 //! `ringfence gateway init`
-use super::tools::until_signal;
+use super::{text::preset_help, tools::until_signal};
 use crate::shared::{
     failure::Failure,
     input::{
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 #[command(group(clap::ArgGroup::new("source").required(true).args(["preset", "guarded", "openapi", "mcp"])))]
 #[command(group(clap::ArgGroup::new("server").args(["command", "upstream_url"])))]
 pub(super) struct InitArgs {
-    #[arg(long, help = super::text::preset_help(), value_name = "PRESET", conflicts_with_all = ["openapi", "path", "tag"])]
+    #[arg(long, help = preset_help(), value_name = "PRESET", conflicts_with_all = ["openapi", "path", "tag"])]
     preset: Option<Preset>,
     /// Also print the preset's routes, to read or edit them.
     #[arg(long, conflicts_with_all = ["openapi", "mcp"])]
@@ -41,7 +41,7 @@ pub(super) struct InitArgs {
     /// Name of the upstream, and first segment of its paths and resources. Default: one that suits the preset,
     /// `tools` with --mcp, or `api`.
     #[arg(long)]
-    pub(crate) name: Option<Name>,
+    name: Option<Name>,
     /// Base URL of the API, or endpoint of the MCP server. Default: the preset's usual one, or the document's first server.
     #[arg(long, value_name = "URL")]
     upstream_url: Option<String>,

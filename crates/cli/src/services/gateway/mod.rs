@@ -15,6 +15,7 @@ use crate::{
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
+        gateway_store,
         global::Global,
         local::TOKEN_FILE,
         output,
@@ -41,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Args)]
 pub(crate) struct GatewayArgs {
     /// Configuration file, TOML.
-    #[arg(long, global = true, value_name = "FILE", default_value = store::DEFAULT_CONFIG)]
+    #[arg(long, global = true, value_name = "FILE", default_value = crate::shared::local::DEFAULT_CONFIG)]
     config: PathBuf,
     /// Use your own configuration for all directories, in ~/.config/ringfence or below XDG_CONFIG_HOME. Any command that finds
     /// no nearer cluster then starts one for it in the background.
@@ -123,8 +124,8 @@ pub(crate) async fn run(
     }
     let connection = &connection;
 
-    if args.config == Path::new(store::DEFAULT_CONFIG) && !args.config.exists() {
-        args.config = store::nearest_config().unwrap_or(args.config);
+    if args.config == Path::new(crate::shared::local::DEFAULT_CONFIG) && !args.config.exists() {
+        args.config = gateway_store::nearest_config().unwrap_or(args.config);
     }
     match args.command {
         Some(GatewayCommand::Add(new)) => return add::run(*new, &args.config, args.global, connection).await,

@@ -1,5 +1,11 @@
 //! `ringfence gateway remove`
-use crate::shared::{failure::Failure, gateway_store::Store, global::Global, output};
+use super::text::print;
+use crate::shared::{
+    failure::Failure,
+    gateway_store::{self, Store},
+    global::Global,
+    output,
+};
 use std::{fs, path::Path};
 use toml_edit::{DocumentMut, Item};
 
@@ -7,7 +13,7 @@ pub(super) fn run(name: &str, path: &Path, is_global: bool) -> Result<(), Failur
     let hint = if is_global { "" } else { "; for an upstream of all your directories, add --global" };
     let unusable =
         |error: &dyn std::fmt::Display| Failure::Usage(format!("{}: {error}{hint}", path.display()));
-    let old = store::read(path).map_err(|error| unusable(&error))?;
+    let old = gateway_store::read(path).map_err(|error| unusable(&error))?;
     let mut document: DocumentMut = old.parse().map_err(|error| unusable(&error))?;
 
     let upstreams = document
@@ -27,7 +33,7 @@ pub(super) fn run(name: &str, path: &Path, is_global: bool) -> Result<(), Failur
     let failed = |error| Failure::local(&format!("failed to remove `{name}` from {}", path.display()), error);
     let had_secret =
         Store::of(path).and_then(|store| store.rewrite(&old, &document.to_string())).map_err(failed)?;
-    super::text::print(&format!(
+    print(&format!(
         "Removed `{name}` from {}{}.",
         path.display(),
         if had_secret { ", and deleted its secret" } else { "" }

@@ -18,7 +18,8 @@ pub(crate) struct HeldReads {
     pub(crate) overlapping_writes: u8,
     /// The number of reads since the last write or rejection.
     pub(crate) reads: u8,
-    /// Whether a read result may have outlived a write. That lasts, because no later request shows whose read result it has.
+    /// Whether a read result may have outlived a write. That lasts, because no later request shows whose read result it
+    /// has.
     pub(crate) is_shared: bool,
     /// Whether a write to a URL below the object may have changed it since the last read.
     pub(crate) has_action: bool,
@@ -26,8 +27,8 @@ pub(crate) struct HeldReads {
     stale_bodies: Option<Arc<[u64]>>,
     /// The last body that was rejected after the run had seen the change, or 0. It has not seen any further one.
     informed_body: u64,
-    /// The version of the oldest read result that a task may still hold beside a later one, or 0. Only a read that follows a
-    /// rejection advances it, because any other can be that of a task which merely checks its own write.
+    /// The version of the oldest read result that a task may still hold beside a later one, or 0. Only a read that
+    /// follows a rejection advances it, because any other can be that of a task which merely checks its own write.
     pub(crate) oldest_read: u64,
     /// Whether a call of `retry_on_conflict` has written the object since the last read, from a read result of its own.
     pub(crate) has_invocation_write: bool,

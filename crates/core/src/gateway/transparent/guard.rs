@@ -5,7 +5,8 @@
 //! whatever the guard's own view of the rules is, so that send cannot take effect. The guard's rejection returns the
 //! operation to the queue with what it has named, and the gateway's next step requests the approval as usual.
 //!
-//! If that rejection is lost, a lookup must [fence the send out](crate::gateway::fencing) before the approval is requested.
+//! If that rejection is lost, a lookup must [fence the send out](crate::gateway::fencing) before the approval is
+//! requested.
 use super::Step;
 use crate::{
     gateway::state::{Gateway, calls::GuardRecord},
@@ -103,8 +104,8 @@ impl State {
         is_conclusive
     }
 
-    /// The grant of a held send requires approval everywhere, so its summary covers rows that no rule holds. The statement
-    /// must still name every scope that the route declares.
+    /// The grant of a held send requires approval everywhere, so its summary covers rows that no rule holds. The
+    /// statement must still name every scope that the route declares.
     fn needed_covers(&self, operation: &Operation, mut covers: Vec<Scope>) -> Vec<Scope> {
         let declares_none = self
             .gateway
@@ -204,7 +205,8 @@ impl Gateway {
 }
 
 impl Operations {
-    /// Ends the approval of a send that has met further held changes, so that the next step requests one that includes them.
+    /// Ends the approval of a send that has met further held changes, so that the next step requests one that includes
+    /// them.
     fn give_up_approval(
         &mut self,
         operation: &mut Operation,

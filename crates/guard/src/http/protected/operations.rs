@@ -1,5 +1,4 @@
 //! Serves a request to an endpoint as the read, the write or the unguarded route that its operation is.
-#[cfg(feature = "sqlx")]
 use super::classify::{Classify, Operation};
 use super::{
     Inner, ProtectLayer, call, forbid, matched_path, refuse_preview, refuse_websocket, wants_position,

@@ -31,7 +31,7 @@ const PURPOSES: &str = "\
 const KINDS: &str = "\
     auth authentication authorization jwt key password secret session signature token";
 
-/// Returns whether a header describes the caller, the attempt or the message, so that a retry may change it.
+/// Returns whether a header describes the caller, the send or the message, so that a retry may change it.
 fn may_vary(header: &str) -> bool {
     let name = header.strip_prefix("x-").unwrap_or(header);
     let is_in = |list: &str, word: &str| list.split(' ').any(|listed| listed == word);

@@ -13,7 +13,7 @@ use crate::{
         response::{Done, Outcome, WriteResponse},
     },
     precondition::{Expected, etag::Version},
-    refusal::{Reason, StaleCause},
+    refusal::{BOUND_FIELDS, Reason, StaleCause},
     transaction::calls::{FailedWrite, FinishedWrite},
 };
 use ringfence_protocol::{Fence, LeaseId, Mode, OperationId, OperationState, Scope, id::ClusterId};
@@ -371,7 +371,7 @@ impl SqlRefusal {
             Self::GrantExpired { lease, failover: false, .. } => Reason::GrantExpired { lease },
             Self::ApprovalRequired => Reason::ApprovalRequired,
             Self::ApprovalMismatch { what } => {
-                let known = approval::BOUND_FIELDS.into_iter().find(|bound| *bound == what);
+                let known = BOUND_FIELDS.into_iter().find(|bound| *bound == what);
                 Reason::ApprovalMismatch { what: known.ok_or_else(|| serde_json::Error::custom(what))? }
             }
             Self::ApprovalExpired { withdrawn: true } => Reason::ApprovalWithdrawn,

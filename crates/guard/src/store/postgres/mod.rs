@@ -9,7 +9,7 @@
 //! isolation level must be `READ COMMITTED`, PostgreSQL's default.
 //!
 //! Unless the session sets `lock_timeout`, the admission check waits up to 3 s for locks, and each later
-//! statement up to 1 s. A timeout returns [`GuardError::Busy`].
+//! statement up to 1 s. A timeout returns [`GuardError::Busy`](crate::GuardError::Busy).
 //!
 //! ```
 //! # use ringfence_guard::{Admitted, WriteResponse, Attempt, Done, Expected, Guard, GuardError, Version, Write, postgres};
@@ -75,7 +75,7 @@
 //! documentation before returning it to service.
 #[cfg(any(feature = "sqlx", all(feature = "axum", feature = "cluster-no-provider")))]
 pub(crate) mod agent_tag;
-mod driver;
+pub(crate) mod driver;
 mod message;
 mod migrate;
 #[cfg(feature = "postgres")]
@@ -94,11 +94,8 @@ mod tokio;
 mod write;
 
 #[cfg(feature = "postgres")]
-pub use prepared::FencedUpdate;
-
-#[cfg(feature = "postgres")]
-pub use self::tokio::Prepared;
-#[cfg(feature = "postgres")]
-pub use self::tokio::{Transaction, begin, migrate};
-pub(crate) use migrate::apply_migrations;
+pub use self::{
+    prepared::FencedUpdate,
+    tokio::{Prepared, Transaction, begin, migrate},
+};
 pub use migrate::{MigrateError, STEPS};

@@ -267,4 +267,4 @@ impl Drop for Transaction<'_> {
 ///
 /// Behind a transaction-mode pooler, use [`begin`](super::begin), which needs no prepared statements.
 #[derive(Debug, Clone)]
-pub struct Prepared([(&'static str, tokio_postgres::Statement); 2]);
+pub struct Prepared(pub(super) [(&'static str, tokio_postgres::Statement); 2]);

@@ -1,11 +1,11 @@
-//! A store for services that keep their data in sled. High-water marks, records and the service's write commit in one sled
-//! transaction.
+//! A store for services that keep their data in sled. High-water marks, records and the service's write commit in one
+//! sled transaction.
 //!
 //! A commit syncs sled's files, which sled itself does not do on Linux. But sled also moves data between commits, without
 //! a sync, so a power loss could still drop high-water marks and idempotency keys. Therefore:
 //!
-//! - After it is opened, the store accepts no write until its high-water marks are reseeded from the fences stream. This applies
-//!   to every start, because a power loss can also drop any sign of the unclean stop.
+//! - After it is opened, the store accepts no write until its high-water marks are reseeded from the fences stream.
+//!   This applies to every start, because a power loss can also drop any sign of the unclean stop.
 //! - Claims for external effects are rejected, because a lost claim would let the effect run twice.
 mod fences;
 mod files;
@@ -28,6 +28,7 @@ use crate::{
     idempotency::{Record, RecordId},
     precondition::{Expected, etag::Version},
     realm::Realm,
+    store::history,
     transaction::InProcess,
     write::Write,
 };
@@ -225,11 +226,11 @@ impl crate::transaction::Transaction for Transaction<'_> {
     }
 
     async fn reseed(&mut self, grant: &GrantClaims, scopes: &[Scope]) -> Result<Reseeded> {
-        Ok(local::reseed(&mut self.rows, grant, scopes)?)
+        Ok(history::reseed(&mut self.rows, grant, scopes)?)
     }
 
     async fn undecided_clusters(&mut self, realm: &Realm) -> Result<Vec<UndecidedCluster>> {
-        Ok(local::undecided_clusters(&mut self.rows, realm)?)
+        Ok(history::undecided_clusters(&mut self.rows, realm)?)
     }
 
     async fn decide_cluster(
@@ -238,7 +239,7 @@ impl crate::transaction::Transaction for Transaction<'_> {
         other: ClusterId,
         decision: ClusterDecision,
     ) -> Result<()> {
-        local::decide_cluster(&mut self.rows, realm, other, decision)
+        history::decide_cluster(&mut self.rows, realm, other, decision)
     }
 
     async fn fences_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences> {
@@ -254,7 +255,7 @@ impl crate::transaction::Transaction for Transaction<'_> {
     }
 
     async fn unknown_at(&mut self, realm: &Realm, now_unix_ms: u64, limit: u32) -> Result<Vec<Record>> {
-        Ok(local::unknown_at(&mut self.rows, realm, now_unix_ms, limit)?)
+        Ok(history::unknown_at(&mut self.rows, realm, now_unix_ms, limit)?)
     }
 
     async fn changed_since(
@@ -301,6 +302,6 @@ impl crate::transaction::Transaction for Transaction<'_> {
     }
 
     async fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64> {
-        Ok(local::retire_before(&mut self.rows, realm, ended_unix_ms)?)
+        Ok(history::retire_before(&mut self.rows, realm, ended_unix_ms)?)
     }
 }

@@ -40,5 +40,3 @@ mod write;
 
 pub use migrate::{MigrateError, STEPS, migrate, open};
 pub use transaction::{BUSY_RETRY_TIMEOUT, Transaction, begin};
-
-use crate::{admission::records::Records, fence::high_water_marks::HighWaterMarks};

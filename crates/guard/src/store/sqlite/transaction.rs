@@ -4,9 +4,11 @@ use super::{
     rows::{self, Rows},
 };
 use crate::{
+    admission::records::Records,
     admission::{Admission, Verdict, check_admission},
     effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
     error::GuardError,
+    fence::high_water_marks::HighWaterMarks,
     fence::{
         events::learn,
         high_water_marks::{ModeFences, observe_grant},
@@ -15,6 +17,7 @@ use crate::{
     idempotency::{Record, RecordId},
     precondition::etag::Version,
     realm::Realm,
+    store::history,
     transaction::InProcess,
 };
 use ringfence_protocol::{
@@ -31,10 +34,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum time spent retrying for the write lock. The last attempt can add one `busy_timeout` of the
+/// Maximum time spent retrying for the write lock. The last try can add one `busy_timeout` of the
 /// connection.
 pub const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Delay between attempts, for connections with a short `busy_timeout`.
+/// Delay between tries, for connections with a short `busy_timeout`.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Creates the savepoint to which `undo` rolls back.
@@ -234,14 +237,14 @@ impl crate::transaction::Transaction for Transaction<'_> {
         grant: &GrantClaims,
         scopes: &[Scope],
     ) -> Result<Reseeded, GuardError<rusqlite::Error>> {
-        Ok(local::reseed(&mut self.rows(), grant, scopes)?)
+        Ok(history::reseed(&mut self.rows(), grant, scopes)?)
     }
 
     async fn undecided_clusters(
         &mut self,
         realm: &Realm,
     ) -> Result<Vec<UndecidedCluster>, GuardError<rusqlite::Error>> {
-        Ok(local::undecided_clusters(&mut self.rows(), realm)?)
+        Ok(history::undecided_clusters(&mut self.rows(), realm)?)
     }
 
     async fn decide_cluster(
@@ -250,7 +253,7 @@ impl crate::transaction::Transaction for Transaction<'_> {
         other: ClusterId,
         decision: ClusterDecision,
     ) -> Result<(), GuardError<rusqlite::Error>> {
-        local::decide_cluster(&mut self.rows(), realm, other, decision)
+        history::decide_cluster(&mut self.rows(), realm, other, decision)
     }
 
     async fn fences_at(
@@ -275,7 +278,7 @@ impl crate::transaction::Transaction for Transaction<'_> {
         now_unix_ms: u64,
         limit: u32,
     ) -> Result<Vec<Record>, GuardError<rusqlite::Error>> {
-        Ok(local::unknown_at(&mut self.rows(), realm, now_unix_ms, limit)?)
+        Ok(history::unknown_at(&mut self.rows(), realm, now_unix_ms, limit)?)
     }
 
     async fn changed_since(
@@ -325,6 +328,6 @@ impl crate::transaction::Transaction for Transaction<'_> {
         realm: &Realm,
         ended_unix_ms: u64,
     ) -> Result<u64, GuardError<rusqlite::Error>> {
-        Ok(local::retire_before(&mut self.rows(), realm, ended_unix_ms)?)
+        Ok(history::retire_before(&mut self.rows(), realm, ended_unix_ms)?)
     }
 }

@@ -164,7 +164,8 @@ impl State {
         held_reads
     }
 
-    /// Returns [`HeldReads::oldest_read`] after a read. The tasks of an earlier command have ended, and hold no read result.
+    /// Returns [`HeldReads::oldest_read`] after a read. The tasks of an earlier command have ended, and hold no read
+    /// result.
     fn oldest_read_after(&self, run: RunId, held_reads: &HeldReads, old: &Basis, new: &Basis) -> u64 {
         if self.has_parallel_reads(run, held_reads) {
             return if old.is_rejected {
@@ -224,8 +225,8 @@ impl State {
         held_reads
     }
 
-    /// Finds a write of the run that the read result behind this one may lack. `has_changed_outside` is whether the object
-    /// differs from its basis without a change of another run.
+    /// Finds a write of the run that the read result behind this one may lack. `has_changed_outside` is whether the
+    /// object differs from its basis without a change of another run.
     pub(super) fn find_own_change(
         &self,
         write: &Candidate<'_>,

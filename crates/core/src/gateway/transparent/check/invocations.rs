@@ -96,7 +96,8 @@ impl State {
             self.gateway.update_invocation(owner, (reader, version), |_| {});
         }
 
-        // The read does not vouch for a read result of another task. A push and a model are checked against the run's reads.
+        // The read does not vouch for a read result of another task. A push and a model are checked against the run's
+        // reads.
         let is_read =
             matches!(seen.kind, ReadKind::Read | ReadKind::Reload | ReadKind::Range | ReadKind::Recheck);
         if is_read && StoredState::from(&seen.state).commits().is_empty() && !self.has_conversations(owner.1)
