@@ -18,7 +18,7 @@ from .transparent.actors import new_record
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.guarded_writes import GuardedWrites
 from .transparent.history import History
-from .transparent.jobs import StepJobs
+from .transparent.jobs import StrictJobs
 from .transparent.load import TransparentLoad
 from .transparent.owners import Owners
 from .transparent.protections import Protections
@@ -31,7 +31,7 @@ from .transparent.waiting_jobs import WaitingJobs
 KINDS = [
     History,
     Protections,
-    StepJobs,
+    StrictJobs,
     Undos,
     Owners,
     WaitingJobs,

@@ -13,7 +13,7 @@ from .shop import Write
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.guarded_writes import GuardedWrites
 from .transparent.history import History
-from .transparent.jobs import StepJobs
+from .transparent.jobs import StrictJobs
 from .transparent.owners import Owners
 from .transparent.protections import Protections
 from .transparent.ready_jobs import ReadyJobs
@@ -52,7 +52,7 @@ def test_assignments_bases_budgets_locks_and_sessions_still_take_effect(resume, 
 
 @matrix_since("0.1.4")
 def test_strict_jobs_keep_their_histories_and_continue(resume, release):
-    resume(StepJobs, release.read_json("jobs.json.xz"))
+    resume(StrictJobs, release.read_json("jobs.json.xz"))
 
 
 @pytest.mark.matrix

@@ -9,7 +9,7 @@ from ..transparent.actors import Actors, new_record
 from ..transparent.continued_jobs import ContinuedJobs
 from ..transparent.guarded_writes import GuardedWrites
 from ..transparent.history import History
-from ..transparent.jobs import StepJobs
+from ..transparent.jobs import StrictJobs
 from ..transparent.owners import Owners
 from ..transparent.protections import Protections
 from ..transparent.ready_jobs import ReadyJobs
@@ -23,7 +23,7 @@ from .files import pack_node, write_json
 # The histories besides `History`, by the name of their file.
 KINDS: dict[str, type[Actors]] = {
     "protections": Protections,
-    "jobs": StepJobs,
+    "jobs": StrictJobs,
     "undos": Undos,
     "owners": Owners,
     "waiting-jobs": WaitingJobs,

@@ -7,14 +7,14 @@ import jwt
 from ..shop import Write, error_code
 from ..state import assert_preserved
 from ..workload import HOUR_MS, Json
-from .jobs import RESULT, StepJobs
+from .jobs import RESULT, StrictJobs
 
 # A job lists this many attempts.
 LISTED_ATTEMPTS = 20
 BUDGET = 3
 
 
-class ContinuedJobs(StepJobs):
+class ContinuedJobs(StrictJobs):
     """All jobs but `optimistic` are paused, so they can move to the archive before `resume`."""
 
     def leave(self) -> Json:

@@ -11,7 +11,7 @@ from harness.gateway import Received, Reply
 from ..shop import Write, error_code
 from ..state import assert_preserved, stable
 from ..workload import HOUR_MS, Json
-from .jobs import RESULT, StepJobs
+from .jobs import RESULT, StrictJobs
 
 HEADER = "Ringfence-Read-Position"
 OLDEST, LATEST = (f"1a2c6f0e4d87be01c53f.{position:013x}" for position in (0x2F1, 0x2F8))
@@ -37,7 +37,7 @@ UNAPPLIED = [
 ]
 
 
-class GuardedWrites(StepJobs):
+class GuardedWrites(StrictJobs):
     """All jobs are paused or finished, so they can move to the archive before `resume`."""
 
     def leave(self) -> Json:

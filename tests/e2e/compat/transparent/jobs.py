@@ -25,7 +25,7 @@ FINDINGS = {
 }
 
 
-class StepJobs(Actors):
+class StrictJobs(Actors):
     """`leave` fills a JSON record. `resume` checks it. A job's name is the actor of its latest worker."""
 
     def leave(self) -> Json:

@@ -7,13 +7,13 @@ from harness import wait_until
 from ..shop import Write, assert_replays, summary
 from ..state import assert_preserved
 from ..workload import HOUR_MS, Json
-from .jobs import StepJobs
+from .jobs import StrictJobs
 
 IDLE_ATTEMPTS = 3
 POSITION = "1a2c6f0e4d87be01c53f.00000000002f1"
 
 
-class ReadyJobs(StepJobs):
+class ReadyJobs(StrictJobs):
     """All jobs are paused or finished, so they can move to the archive before `resume`."""
 
     def leave(self) -> Json:

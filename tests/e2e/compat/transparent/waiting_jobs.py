@@ -7,7 +7,7 @@ from harness import wait_until
 from ..shop import Write, assert_replays, error_code, summary
 from ..state import assert_preserved
 from ..workload import Json
-from .jobs import ARGUMENTS, RESULT, StepJobs
+from .jobs import ARGUMENTS, RESULT, StrictJobs
 
 PAUSED = {"paused", "continued", "resolved", "drafted", "agent"}
 # The cause for which each stuck job needs a person.
@@ -22,7 +22,7 @@ TOOL = {"name": "file_ticket", "conversation": "triage", "reply": "reply-1", "ar
 LARGE_RESULT = f'"{"x" * 10_000}"'
 
 
-class WaitingJobs(StepJobs):
+class WaitingJobs(StrictJobs):
     """All jobs but `repeated` have ended, so they can move to the archive before `resume`."""
 
     def leave(self) -> Json:
