@@ -89,7 +89,7 @@ impl Client {
     /// # Errors
     /// See [`Client::send`].
     pub async fn add_receipt(&self, receipt: &AuditReceipt) -> Result<(), Error> {
-        self.send(Call::renewal("/v1/audit", receipt)).await.map(drop)
+        self.send(Call::idempotent_post("/v1/audit", receipt)).await.map(drop)
     }
 
     /// Returns a page of a run's journal. Available to the run and its creator.
@@ -159,7 +159,7 @@ impl Client {
 
     async fn export_from(&self, path: &str) -> Result<AuditExport, Error> {
         let node = self.link.ring.url(self.link.ring.preferred());
-        let exchange = self.link.transport.stream(self.outgoing(Call::get(path))?.at(node));
+        let exchange = self.link.transport.stream(self.credential.prepare(Call::get(path))?.at(node));
         let response = timeout(EXPORT_IDLE_TIMEOUT, exchange)
             .await
             .map_err(export_interrupted)?

@@ -55,37 +55,45 @@
 //! - A run that the client has created without a lifetime is extended by the time that its leases wait.
 //! - Loss of a lease is final and is reported once, with its reason ([`Lost`]). A lease survives an outage
 //!   shorter than its remaining time ([`Status::Unreachable`]).
-//! - An unanswered renewal, a black-holed node or an election leaves time for the next attempt.
-//! - Dropping a [`HeldLease`], or the future of [`Client::hold`] at any point, stops renewals and releases
+//! - An unanswered renewal, a black-holed node or an election leaves time for the next send.
+//! - Dropping a [`RunLease`], or the future of [`RunHandle::lease`] at any point, stops renewals and releases
 //!   the lease or leaves the queue in the background ([`Client::settled`]). If that fails, the lease expires.
-//! - A [`Keeper`] renews its leases with one batched request per interval.
+//! - A run renews its leases with one batched request per interval.
 //! - A write without a response returns [`Error::Unknown`], never a definite failure. Retries send the same
 //!   request with the same `Idempotency-Key`. A definitive rejection is never retried.
 //!
 //! The client works on a current-thread tokio runtime, provided that other tasks yield.
 mod api;
-mod attempts;
 mod audit;
 mod backoff;
+mod build_error;
 mod call;
+mod cancel;
+mod classify;
 mod client;
 mod clock;
 mod error;
+mod first_write;
 mod follow;
 #[cfg(feature = "reqwest")]
 mod guarded;
-mod header_budget;
 mod hold;
 pub mod job;
+mod job_error;
 mod kind;
+mod link;
 mod listing;
 mod liveness;
+mod lost;
 mod nodes;
+mod pending;
 mod query;
 mod reads;
 mod response;
 mod retry;
+mod route;
 mod run;
+mod sends;
 #[doc(hidden)]
 pub mod settings;
 #[cfg(feature = "tls-no-provider")]
@@ -100,23 +108,24 @@ mod write_set;
 
 pub use api::{Api, operations::OperationFilter};
 pub use audit::{AuditExport, AuditFilter, BackupStream};
+pub use build_error::{BuildError, MIN_DEADLINE};
 pub use call::{Call, fresh_key};
-pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, MIN_DEADLINE};
+pub use client::{Client, ClientBuilder, DEFAULT_DEADLINE};
 pub use clock::{BootInstant, Clock, SystemClock};
 pub use error::Error;
 pub use follow::{EventBatch, Follow, FollowState};
 #[cfg(feature = "reqwest")]
 pub use guarded::{Http, resources_to_read};
+pub use hold::{Authority, DEFAULT_TTL, LeaseView, Status, TakenJob};
 #[doc(hidden)]
-pub use header_budget::fit_headers;
-pub use hold::{
-    Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Renewals, Status,
-    TakenJob, TimingError, local_deadline,
-};
+pub use hold::{Ending, HeldLease, Hold, KeepAlive, TimingError};
 pub use kind::ErrorKind;
 pub use listing::Listing;
+pub use lost::Lost;
 pub use nodes::{NodeUrl, NodeUrlError};
 pub use query::{LeaseFilter, PageOf, RunFilter};
+#[doc(hidden)]
+pub use reads::budget::fit_headers;
 #[cfg(feature = "reqwest")]
 pub use reqwest;
 #[cfg(feature = "reqwest")]

@@ -103,7 +103,7 @@
 //!    expired;
 //! 5. checks the approval, if policy requires one;
 //! 6. runs the write, which checks the expected version (`If-Match`) and the service's invariants;
-//! 7. commits the write, operation record and response together, or rolls back the write and keeps the marks.
+//! 7. commits the write, operation record and response together, or rolls back the write and keeps the high-water marks.
 //!
 //! ```
 //! use ringfence_guard::{
@@ -169,7 +169,7 @@
 //! ```
 //!
 //! Events are not signed, so follow only the guard's own cluster and tenant, and monitor `Follow::state`. After a
-//! database restore, start without a revision. On sled, call `SledStore::mark_reseeded` after the stream's snapshot.
+//! database restore, start without a revision. On sled, call `SledStore::note_reseeded` after the stream's snapshot.
 //!
 //! With a database, check the version in the write statement itself: see [`sqlite`](crate::store). The `http`
 //! module (feature `axum`) provides a tower layer and extractors that parse the headers and return error
@@ -216,48 +216,52 @@ pub mod effects;
 mod error;
 mod fence;
 mod guard;
+mod headers;
 mod history;
 #[cfg(feature = "axum")]
 pub mod http;
 pub mod idempotency;
 mod precondition;
 mod protection;
+mod realm;
 mod refusal;
 pub mod store;
 #[cfg(any(feature = "axum", feature = "cluster-no-provider"))]
 mod telemetry;
 pub mod testing;
-mod upgrade;
+mod transaction;
 pub mod verify;
 mod write;
 
 pub use admission::{Admission, Effect, Verdict};
 pub use amount::Amount;
 pub use effects::external::{Claim, Claimed, EffectOutcome, ExternalEffect};
-pub use effects::receipt::{RECEIPT_TYPE, Receipt, Stage, Trace, for_cluster as receipt_for_cluster};
+pub use effects::receipt::{RECEIPT_TYPE, Receipt, Stage, for_cluster as receipt_for_cluster};
 pub use error::GuardError;
-pub use fence::high_water_marks::{FenceState, KnownIncarnation, ModeMarks, Realm, ScopeMarks};
+pub use fence::high_water_marks::{FenceState, KnownIncarnation, ModeFences, ScopeFences};
 pub use fence::{Expiry, Permit, decide};
-pub use guard::{Admitted, Guard, RetentionConfig};
+pub use guard::{Guard, RetentionConfig};
 pub use history::{ClusterDecision, Reseeded, UndecidedCluster};
-pub use idempotency::attempt::Attempt;
+pub use idempotency::attempt::{Attempt, Trace};
 pub use idempotency::command::{Command, Request};
 pub use idempotency::response::{Done, Outcome, WriteResponse};
 pub use idempotency::{Holder, Record, RecordId, StoredResponse};
 pub use precondition::etag::Version;
-pub use precondition::{Expected, Freshness, MissingVersion, Preconditions, Versions};
-pub use refusal::{MissingPrecondition, Reason, Refusal, StaleCause, Unauthenticated};
+pub use precondition::{Expected, Freshness, Preconditions, Versions};
+pub use realm::Realm;
+pub use refusal::{MissingPrecondition, MissingVersion, Reason, Refusal, StaleCause, Unauthenticated};
 pub use ringfence_protocol as protocol;
+pub use store::MemoryStore;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub use store::postgres;
 #[cfg(feature = "sled")]
 pub use store::sled::SledStore;
 #[cfg(feature = "sqlite")]
 pub use store::sqlite;
-pub use store::{MemoryStore, Transaction};
+pub use transaction::Transaction;
 pub use verify::keys::Keys;
 pub use verify::{VerifiedApproval, VerifiedGrant, Verifier};
-pub use write::Write;
+pub use write::{Admitted, Write};
 
 /// Compiles the examples in the guides.
 #[cfg(all(

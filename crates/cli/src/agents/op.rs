@@ -2,7 +2,7 @@
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
-    input::document::read_operation,
+    input::{document::read_operation, values::value},
     listing::Listing,
     options::{Key, Paging},
     runs::{RunArg, show_named},
@@ -30,7 +30,7 @@ pub(crate) enum OpCommand {
   ringfence op create release/prod-eu deploy --key dep-a1b2c3 --command '{\"artifact\": \"sha256:…\"}' --lease lse_…
   ringfence op create --key dep-d4e5f6 --file deploy.yaml      # the body of POST /v1/operations
 
-Generate and save the key before the first attempt. A retry with a different key creates a second operation.")]
+Generate and save the key before the first try. A retry with a different key creates a second operation.")]
     Create(CreateArgs),
     /// List operations.
     List {
@@ -82,9 +82,9 @@ Generate and save the key before the first attempt. A retry with a different key
         /// ID of the operation to cancel.
         operation: OperationId,
     },
-    /// Mark the outcome of an operation as unknown.
+    /// Record the outcome of an operation as unknown.
     Unknown {
-        /// ID of the operation to mark.
+        /// ID of the operation.
         operation: OperationId,
         /// Known facts that will help resolve the outcome.
         #[arg(long)]
@@ -192,12 +192,6 @@ pub(crate) fn key(text: &str) -> Result<IdempotencyKey, String> {
 fn state(text: &str) -> Result<OperationState, String> {
     let words = || OperationState::ALL.map(OperationState::as_str).join(", ");
     crate::shared::input::flags::keyword(text).parse().map_err(|()| format!("expected one of {}", words()))
-}
-
-pub(crate) fn value(text: &str) -> Result<Json, String> {
-    ringfence_protocol::json::value_from_slice(text.as_bytes())
-        .map(|value| Json::from(&value))
-        .map_err(|problem| problem.detail.clone())
 }
 
 impl CreateArgs {

@@ -2,7 +2,7 @@
 use super::{
     connection::ConnectionArgs,
     failure::Failure,
-    listing::Listing,
+    listing::{Listed, Listing},
     options::Paging,
     output,
     show::{self, Output, Rows, columns, optional, print_result},
@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use ringfence_client::{ApiResponse, Call, Client, Error};
 use ringfence_protocol::{
     ErrorCode, Problem, Reason, Role, RunId,
-    api::{AssignedJob, AuditRecord, JobState, MAX_PAGE, Page, Run},
+    api::{AuditRecord, JobDetails, JobState, MAX_PAGE, Page, Run},
     name::NameError,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -91,9 +91,9 @@ pub(crate) fn rejection(code: ErrorCode, detail: String) -> Failure {
 }
 
 /// Returns the job with this name, without its history.
-pub(crate) async fn find_job(client: &Client, name: &Reason) -> Result<AssignedJob, Failure> {
+pub(crate) async fn find_job(client: &Client, name: &Reason) -> Result<JobDetails, Failure> {
     let mut found =
-        Listing::new(client).with("job", Some(name)).fetch::<AssignedJob>(2, None).await?.body.items;
+        Listing::new(client).with("job", Some(name)).fetch::<JobDetails>(2, None).await?.body.items;
     if found.len() > 1 {
         return Err(Failure::Usage(format!(
             "several principals have a job named `{name}`; use its ID from `ringfence job list`"
@@ -108,7 +108,7 @@ pub(crate) async fn find_job(client: &Client, name: &Reason) -> Result<AssignedJ
 }
 
 /// Returns the ID of a job and those of its attempts.
-pub(crate) fn runs_of(job: &AssignedJob) -> Vec<RunId> {
+pub(crate) fn runs_of(job: &JobDetails) -> Vec<RunId> {
     let attempts = job.attempts.iter().map(|attempt| attempt.run);
     job.earlier_runs.iter().copied().chain(attempts).chain([job.id]).collect()
 }
@@ -273,6 +273,30 @@ where
     let page = Page { items, next_cursor: None };
     let table = if how == Output::Table { named_table(target, &page).await } else { String::new() };
     print_result(how, &page, || table).map(|()| ExitCode::SUCCESS)
+}
+
+impl<'a> Listing<'a> {
+    /// Prints the objects of a run, of all attempts at a job, or without `run` those of all runs.
+    pub(crate) async fn show_of_run<T: Listed + Serialize>(
+        self,
+        target: &ConnectionArgs,
+        run: Option<RunArg>,
+        paging: Paging,
+        how: Output,
+    ) -> Result<ExitCode, Failure> {
+        let id = match run {
+            None => None,
+            Some(RunArg::Id(id)) => Some(id),
+            Some(RunArg::Job(name)) => {
+                let url_of = |run| self.clone().with("run", Some(run)).url(T::PATH);
+                let mut items = list_of_job::<T>(self.client, &name, paging, url_of).await?;
+                items.sort_by_key(|item| item.position().0);
+                items.dedup_by_key(|item| item.position().0);
+                return show_list(target, how, items).await;
+            }
+        };
+        show_named(target, how, &self.with("run", id).page::<T>(paging, how).await?).await
+    }
 }
 
 #[cfg(test)]

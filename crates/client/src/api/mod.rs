@@ -1,14 +1,15 @@
 //! Typed API methods. Each sends one request, with the retry semantics of [`Call`].
 pub(crate) mod operations;
+mod streams;
 
 use crate::{
     call::{Call, fresh_key},
+    cancel::CancelOnDrop,
     client::Client,
+    clock::millis,
     error::Error,
-    hold::CancelOnDrop,
     query::{LeaseFilter, PageOf, Query, RunFilter},
     response::ApiResponse,
-    wait::millis,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Reason, ResourceId, RunId, TokenId,
@@ -19,13 +20,13 @@ use ringfence_protocol::{
     },
     idempotency::IdempotencyKey,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// The number of tokens that one call creates before it gives up on receiving a secret.
 const MAX_LOST_SECRETS: usize = 5;
 /// Timeout for a backup, which is as large as the whole state.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(600);
-/// Time that a membership change may take. An earlier retry would conflict with its own first attempt.
+/// Time that a membership change may take. An earlier retry would conflict with its own first send.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(4);
 /// Maximum accepted size of a backup, in bytes.
 const MAX_BACKUP_BYTES: usize = 16 << 30;
@@ -64,7 +65,7 @@ impl Client {
 
     /// Renews all leases of a run in one request, whichever process acquired them.
     pub async fn heartbeat(&self, run: RunId, heartbeat: &Heartbeat) -> Result<Heartbeats> {
-        self.ask(Call::renewal(format!("/v1/runs/{run}/heartbeat"), heartbeat)).await
+        self.ask(Call::idempotent_post(format!("/v1/runs/{run}/heartbeat"), heartbeat)).await
     }
 
     /// Cancels the acquire request with this key, removing it from the queue or releasing its lease.
@@ -73,12 +74,12 @@ impl Client {
     /// run.
     pub async fn cancel(&self, key: &IdempotencyKey, run: Option<RunId>) -> Result<CancelledLease> {
         let body = CancelLease { key: key.as_str().to_owned(), run };
-        self.ask(Call::renewal("/v1/leases/cancel", &body)).await
+        self.ask(Call::idempotent_post("/v1/leases/cancel", &body)).await
     }
 
     /// Renews up to 10,000 leases and returns their results in request order.
     pub async fn renew_many(&self, leases: &RenewLeases) -> Result<RenewedLeases> {
-        self.ask(Call::renewal("/v1/leases/renew", leases)).await
+        self.ask(Call::idempotent_post("/v1/leases/renew", leases)).await
     }
 
     /// Returns the holders and waiters of a resource.
@@ -107,7 +108,7 @@ impl Client {
     /// Adds an empty node to the cluster. A retry resumes the change, which is complete once the response
     /// shows the requested state.
     pub async fn add_member(&self, member: &AddMember) -> Result<NodeStatus> {
-        self.ask(Call::renewal("/v1/cluster/members", member).waiting(MEMBERSHIP_WAIT)).await
+        self.ask(Call::idempotent_post("/v1/cluster/members", member).waiting(MEMBERSHIP_WAIT)).await
     }
 
     /// Removes a member, whether or not it is running. Its ID cannot be reused.
@@ -127,7 +128,8 @@ impl Client {
 
     /// Transfers leadership to a node.
     pub async fn move_leader(&self, node: u64) -> Result<ClusterStatus> {
-        self.ask(Call::renewal("/v1/cluster/leader", &MoveLeader { node }).waiting(MEMBERSHIP_WAIT)).await
+        self.ask(Call::idempotent_post("/v1/cluster/leader", &MoveLeader { node }).waiting(MEMBERSHIP_WAIT))
+            .await
     }
 
     /// Returns the public keys that verify grants and run credentials, as a JWKS (RFC 7517).
@@ -156,7 +158,8 @@ impl Api<'_> {
     /// Without `lifetime_ms`, this client and its clones extend the run by the time that they wait for its leases.
     pub async fn create_run(&self, run: &CreateRun, key: Option<IdempotencyKey>) -> Result<Run> {
         let created: ApiResponse<Run> = self.0.ask(keyed(Call::post("/v1/runs", run), key)).await?;
-        self.0.created_runs.insert(self.0, &created.body, run.lifetime_ms.is_none());
+        let (token, poller) = (self.0.credential.token.clone(), Arc::clone(&self.0.poller));
+        self.0.created_runs.insert(token, poller, &created.body, run.lifetime_ms.is_none());
         Ok(created)
     }
 
@@ -201,7 +204,8 @@ impl Api<'_> {
         self.0.ask(keyed(call, key)).await
     }
 
-    /// Acquires a lease without keeping it alive. Use [`hold`](Client::hold) for automatic renewal.
+    /// Acquires a lease without keeping it alive. Use [`RunHandle::lease`](crate::RunHandle::lease) for automatic
+    /// renewal.
     ///
     /// A conflict returns `409 write_set_conflict` and is not retried. With `wait_ms`, the request joins the
     /// wait queue, is polled, and is renewed once when it is granted. If the connection breaks or the node stops, it
@@ -248,7 +252,9 @@ impl Api<'_> {
 
     /// Revokes a lease. Fails with `409 stale_fence` and changes nothing if `fence` does not match.
     pub async fn revoke_lease(&self, lease: LeaseId, fence: Fence, reason: Reason) -> Result<Lease> {
-        self.0.ask(Call::renewal(format!("/v1/leases/{lease}/revoke"), &RevokeLease { fence, reason })).await
+        self.0
+            .ask(Call::idempotent_post(format!("/v1/leases/{lease}/revoke"), &RevokeLease { fence, reason }))
+            .await
     }
 
     /// Returns a lease. An ended lease and its end reason are retained for at least ten minutes.
@@ -269,7 +275,7 @@ impl Api<'_> {
 
     /// Renews a lease once. An ended lease is never recreated and returns `410 lease_ended`.
     pub async fn renew(&self, lease: LeaseId, renewal: &RenewLease) -> Result<Lease> {
-        self.0.ask(Call::renewal(format!("/v1/leases/{lease}/renew"), renewal)).await
+        self.0.ask(Call::idempotent_post(format!("/v1/leases/{lease}/renew"), renewal)).await
     }
 
     /// Releases a lease or removes it from the queue. Idempotent, and never affects a later lease.

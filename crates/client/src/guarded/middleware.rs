@@ -3,11 +3,9 @@
 //! The outer one sees a request once, so it chooses the key and judges the outcome. The inner one sees each try, so it
 //! adds the grant, which changes with every renewal.
 use super::{
-    describe, is_unsent,
+    convert::{describe, is_unsent, response_of, whole},
+    invocation::{InvocationWrite, Tries},
     keys::{Identity, Sending, WriteKeys, digest_of},
-    response_of,
-    retry::InvocationWrite,
-    whole,
 };
 use crate::{
     Error, LeaseView,
@@ -35,22 +33,13 @@ const READ_HEADER: &str = "ringfence-read";
 #[derive(Clone, Default)]
 pub(super) struct WriteKey(Arc<OnceLock<IdempotencyKey>>);
 
-/// Marks a request from [`Http::read`](super::Http::read).
+/// Tags a request from [`Http::read`](super::Http::read).
 #[derive(Clone, Copy)]
 pub(super) struct DeclaredRead;
 
-/// Marks a request to the gateway, which asks its upstream for a position itself, and rejects `Ringfence-Read`.
+/// Tags a request to the gateway, which asks its upstream for a position itself, and rejects `Ringfence-Read`.
 #[derive(Clone, Copy)]
 pub(crate) struct ToGateway;
-
-/// The tries of a write so far.
-#[derive(Clone, Default)]
-pub(super) struct Tries {
-    /// The number of those that may have taken effect unseen.
-    pub(super) in_doubt: u32,
-    /// The reason that the last one was not sent.
-    pub(super) refusal: Option<Error>,
-}
 
 fn tries(extensions: &mut Extensions) -> &mut Tries {
     extensions.get_or_insert_default()
@@ -254,7 +243,7 @@ impl Authorize {
             let grant = grant.inspect_err(|error| tries(extensions).refusal = Some(error.clone()));
             let grant = grant.map_err(reqwest_middleware::Error::middleware)?;
 
-            let copy = request.try_clone();
+            let resend = request.try_clone();
             let (response, demand) = send(request, extensions, next.clone(), &mut positions).await?;
             let must_resend = match (demand, &self.lease) {
                 (Some(Demand::DirectRead), _) => true,
@@ -263,8 +252,8 @@ impl Authorize {
                 }
                 (Some(Demand::NewerGrant(_)) | None, _) => false,
             };
-            match copy {
-                Some(copy) if must_resend => request = copy,
+            match resend {
+                Some(resend) if must_resend => request = resend,
                 Some(_) | None => return Ok(response),
             }
         }

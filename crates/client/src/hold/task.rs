@@ -3,13 +3,19 @@
 //! The task owns the lease from before the first request, so it can clean up even if the caller is dropped.
 //! [`LeaseView`] determines validity, and the [renewer](super::renewer) sends renewals.
 use super::{
-    Hold, Timing,
-    cancel::{cancel_by_key, retry_rate_limited},
     held::Ending,
     renewer::Change,
-    view::{LeaseView, Lost},
+    timing::{Hold, Timing},
+    view::LeaseView,
 };
-use crate::{call::fresh_key, client::Client, error::Error, wait::Acquired};
+use crate::{
+    call::fresh_key,
+    cancel::{cancel_by_key, retry_rate_limited},
+    client::Client,
+    error::Error,
+    lost::Lost,
+    wait::Acquired,
+};
 use ringfence_protocol::{LeaseId, api::AcquireLease, idempotency::IdempotencyKey};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -50,7 +56,7 @@ impl Task {
         let acquired = tokio::select! {
             biased;
             () = self.owner.cancelled() => None,
-            // Dropping it stops all attempts. The cluster rejects one that arrives after the cancellation.
+            // Dropping it stops all sends. The cluster rejects one that arrives after the cancellation.
             acquired = self.client.acquire_lease(&self.request, self.key.clone(), self.timing.early_margin) => Some(acquired),
         };
         let Some(acquired) = acquired else {
@@ -148,7 +154,7 @@ async fn stop_renewing(renewer: &mpsc::Sender<Change>, lease: LeaseId) {
     }
 }
 
-/// Drop guard that marks the lease as lost if its task panics or the runtime shuts down.
+/// Drop guard that records the lease as lost if its task panics or the runtime shuts down.
 struct KeepAliveGuard<'a>(&'a LeaseView);
 
 impl Drop for KeepAliveGuard<'_> {

@@ -1,6 +1,7 @@
-//! The rejections that a freeze causes at a gateway, at the cluster and at an earlier guard. They only delay a write.
-use super::{JobError, StrictJob, write::header};
-use crate::{Call, hold::FREEZE_POLL};
+//! The rejections that a freeze causes at a gateway, at the cluster and at a guard that ignores `frozen`. They only
+//! delay a write.
+use super::held::HeldJob;
+use crate::{Call, hold::FREEZE_POLL, job_error::JobError, verdict::header};
 use bytes::Bytes;
 use http::Response;
 use ringfence_protocol::{ErrorCode, Problem};
@@ -12,7 +13,7 @@ pub(super) fn is_freeze(problem: &Problem) -> bool {
     problem.error == ErrorCode::Forbidden && problem.field.as_deref() == Some(FIELD)
 }
 
-impl StrictJob {
+impl HeldJob {
     /// Returns whether a write was rejected because the job's lease is frozen. `grant` is the lease's at that time.
     pub(super) async fn is_stopped_by_freeze(&self, response: &Response<Bytes>, grant: &str) -> bool {
         if !response.status().is_client_error() {
@@ -20,7 +21,7 @@ impl StrictJob {
         }
         let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
 
-        // To a guard of 0.1.9, the grant of a frozen lease has expired.
+        // To a guard that ignores the claim `frozen`, the grant of a frozen lease has expired.
         if problem["error"] == ErrorCode::GrantExpired.as_str() {
             return self.taken.is_frozen();
         }

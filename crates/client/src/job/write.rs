@@ -1,20 +1,22 @@
 //! The one write of a step, or a write of a resumed attempt.
 use super::{
-    Diagnosis, FirstWrite, JobError, StrictJob,
     advice::warn_of_origin,
     approval::{self, DENIED_HEADER, Decision},
-    invalid,
-    route::{Part, UNGUARDED},
-    routing::{ResendCheck, is_missing, is_unguarded},
-    sha256_hex,
+    held::HeldJob,
+    routing::{ResendCheck, is_missing},
+    step_call::sha256_hex,
 };
 use crate::{
-    Error, ErrorKind, OperationFilter, SendError, fresh_key,
-    header_budget::try_fit_headers,
+    Error, ErrorKind, OperationFilter, SendError,
+    first_write::FirstWrite,
+    fresh_key,
     hold::GrantRenewals,
-    reads::{Location, TaskReads, WriteReads, content_digest},
+    job_error::{JobError, invalid},
+    kind::Diagnosis,
+    reads::{Location, TaskReads, WriteReads, budget::try_fit_headers, content_digest},
     retry::Invocation,
-    verdict::{self, Earlier, Verdict},
+    route::{Part, UNGUARDED, is_unguarded},
+    verdict::{self, Earlier, Verdict, evidence, header},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
@@ -39,7 +41,7 @@ const DECLARE_ROUTING: &str = ". The two requests seem to reach different databa
 /// The permission to make one write. After an error, the same write can be sent again.
 #[derive(Debug)]
 pub struct JobWrite<'a> {
-    pub(super) job: &'a StrictJob,
+    pub(super) job: &'a HeldJob,
     announcement: SendWrite,
     pub(super) entry: HistoryEntry,
     /// An outcome that the cluster does not have yet. A step reports it with its end.
@@ -73,15 +75,6 @@ pub struct JobWrite<'a> {
     pub(super) invocation: Option<Invocation>,
     #[cfg_attr(not(feature = "reqwest"), expect(dead_code, reason = "only `retry_on_conflict` reads it"))]
     pub(super) uses_drafts: bool,
-}
-
-pub(super) fn header<'r>(response: &'r Response<Bytes>, name: &str) -> Option<&'r str> {
-    response.headers().get(name)?.to_str().ok()
-}
-
-/// Returns what a response proves about its key, or `None` if the outcome is unknown.
-pub(super) fn evidence(response: &Response<Bytes>) -> Option<FindingKind> {
-    Verdict::of(response, Earlier::Unseen).evidence
 }
 
 fn is_success(response: &Response<Bytes>) -> bool {
@@ -142,7 +135,7 @@ fn stale_condition(
 
 impl<'a> JobWrite<'a> {
     pub(super) fn of_step(
-        job: &'a StrictJob,
+        job: &'a HeldJob,
         step: Reason,
         entry: HistoryEntry,
         task: Option<TaskReads>,
@@ -150,7 +143,7 @@ impl<'a> JobWrite<'a> {
         Self { task, ..Self::new(job, SendWrite { step: Some(step), ..SendWrite::default() }, entry) }
     }
 
-    pub(super) fn resumed(job: &'a StrictJob, name: Reason, history: &[HistoryEntry]) -> Self {
+    pub(super) fn resumed(job: &'a HeldJob, name: Reason, history: &[HistoryEntry]) -> Self {
         let missing =
             history.iter().filter(|it| it.name.as_ref() == Some(&name) && is_missing(it)).cloned().collect();
         let key = Some(fresh_key().as_str().to_owned());
@@ -158,7 +151,7 @@ impl<'a> JobWrite<'a> {
         Self { missing, ..Self::new(job, announcement, HistoryEntry::default()) }
     }
 
-    fn new(job: &'a StrictJob, announcement: SendWrite, entry: HistoryEntry) -> Self {
+    fn new(job: &'a HeldJob, announcement: SendWrite, entry: HistoryEntry) -> Self {
         let is_unconfirmed = entry.outcome == HistoryOutcome::Unknown;
         Self {
             job,
@@ -317,7 +310,7 @@ impl<'a> JobWrite<'a> {
             let denied = earlier.filter(|it| it.cancel_reason == Some(CancelReason::ApprovalDenied));
             result = Box::pin(self.resend_with_approval(request, result, denied)).await;
         }
-        self.adopt_first_copy(&result);
+        self.adopt_first_send(&result);
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
         self.is_unconfirmed = !self.has_written;
         let is_unanswered =
@@ -338,8 +331,8 @@ impl<'a> JobWrite<'a> {
         result
     }
 
-    /// Lets later steps treat the write as their own work, if only an earlier copy of it has taken effect.
-    fn adopt_first_copy(&self, result: &Result<Response<Bytes>, JobError>) {
+    /// Lets later steps treat the write as their own work, if only an earlier send of it has taken effect.
+    fn adopt_first_send(&self, result: &Result<Response<Bytes>, JobError>) {
         let Some(positions) = &self.positions else { return };
         match result {
             Ok(replay) if replay.headers().contains_key(REPLAYED_HEADER) => positions.adopt(replay.headers()),
@@ -446,7 +439,7 @@ impl<'a> JobWrite<'a> {
                 Decision::Approved(None) => return self.exchange(request).await,
                 Decision::Outdated => {}
                 Decision::Spent => {
-                    // An approved copy under this key may still be on its way.
+                    // An approved send under this key may still be on its way.
                     let history = self.job.settle().await?.history;
                     if !history
                         .iter()
@@ -526,7 +519,7 @@ impl<'a> JobWrite<'a> {
 
         self.job.sent_parts().insert(self.entry.key.clone(), parts);
 
-        let had_copy = mem::replace(&mut self.is_in_doubt, true);
+        let had_send = mem::replace(&mut self.is_in_doubt, true);
         let mut sent = (self.job.http)(self.authorized(request)?).await;
         let kind = match &mut sent {
             Ok(response) => self.evidence_of(response),
@@ -534,7 +527,7 @@ impl<'a> JobWrite<'a> {
             Err(SendError::NoAnswer(_)) => None,
         };
         tracing::debug!(self.entry.number, ?kind, "a write was sent");
-        self.is_in_doubt = kind.is_none_or(|kind| kind == FindingKind::Rejected && had_copy);
+        self.is_in_doubt = kind.is_none_or(|kind| kind == FindingKind::Rejected && had_send);
         let response = sent.as_ref().ok();
         self.stale =
             response.and_then(|response| stale_condition(request, response, self.invocation.is_some()));
@@ -569,8 +562,8 @@ impl<'a> JobWrite<'a> {
                 .unwrap_or_else(|| JobError::Status(Box::new(response))));
         }
 
-        // The cluster can know of a lost copy's success, whose response an invocation still gets from a resend.
-        if self.invocation.is_some() && Verdict::of(&response, Earlier::followed(had_copy)).needs_resend {
+        // The cluster can know of a lost send's success, whose response an invocation still gets from a resend.
+        if self.invocation.is_some() && Verdict::of(&response, Earlier::followed(had_send)).needs_resend {
             return Err(JobError::Status(Box::new(response)));
         }
         let may_be_done = kind == Some(FindingKind::Done) || self.entry.outcome == HistoryOutcome::Done;
@@ -588,7 +581,7 @@ impl<'a> JobWrite<'a> {
         }
     }
 
-    /// Like [`evidence`]. An invocation knows of every copy, because it resends each write that may be lost.
+    /// Like [`evidence`]. An invocation knows of every send, because it resends each write that may be lost.
     fn evidence_of(&self, response: &mut Response<Bytes>) -> Option<FindingKind> {
         let usual = evidence(response);
         if usual.is_some() || self.invocation.is_none() {
@@ -658,7 +651,7 @@ impl<'a> JobWrite<'a> {
             return Ok(());
         }
         if is_unguarded(&self.entry) {
-            // The worker may have stopped between the mark and the finding.
+            // The worker may have stopped between the flag and the finding.
             self.finding = Some(self.finding_of(FindingKind::Done));
             return Err(self.already_written().await?.unwrap_or(JobError::AlreadyWritten(Box::default())));
         }

@@ -1,9 +1,10 @@
 //! The checks of a write that needs approval.
+use super::{records::Records, statement};
 use crate::{
-    fence::high_water_marks::{HighWaterMarks, Realm},
-    idempotency::{RecordId, Records, attempt::Attempt},
+    fence::high_water_marks::HighWaterMarks,
+    idempotency::{RecordId, attempt::Attempt},
+    realm::Realm,
     refusal::Reason,
-    verify::approval,
 };
 
 /// Checks that the approval is valid for this attempt and unused.
@@ -26,5 +27,5 @@ pub(super) fn check_approval<R: Records<Error = E> + HighWaterMarks<Error = E>, 
     {
         return Ok(Err(Reason::ApprovalWithdrawn));
     }
-    Ok(approval::check(&approval.payload, attempt, now_unix_ms).map(|()| claims.operation))
+    Ok(statement::check(&approval.payload, attempt, now_unix_ms).map(|()| claims.operation))
 }

@@ -1,9 +1,13 @@
 //! The store's side of a lookup.
-use super::store::{SharedStore, StoreTask, TaskResult, Work};
+use super::store::SharedStore;
 use crate::{
     Guard, GuardError, Record, Transaction, VerifiedGrant, Version, WriteResponse,
+    guard::{
+        Lookups, Runner, StoreTask,
+        work::{PendingLookup, Work},
+    },
     idempotency::{RecordId, StoredResponse},
-    store::calls::{BegunRead, LookupRequest, ReadRequest},
+    transaction::calls::{BegunRead, LookupRequest, ReadRequest},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ringfence_protocol::{
@@ -12,37 +16,14 @@ use ringfence_protocol::{
     idempotency::IdempotencyKey,
 };
 use std::{
-    fmt,
-    pin::Pin,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-type Runner = dyn Fn(StoreTask) -> Pin<Box<dyn Future<Output = TaskResult> + Send>> + Send + Sync;
-
-/// The store in which a guard answers lookups.
-pub(crate) struct Lookups {
-    /// Names the database, so that a worker knows which writes and lookups have reached the same one. It is random
-    /// unless the store has an ID.
-    id: Mutex<String>,
-    first_read: tokio::sync::OnceCell<()>,
-    run: Box<Runner>,
-}
-
-/// A lookup, and the place for its result.
-#[derive(Debug)]
-pub(super) struct PendingLookup {
-    grant: VerifiedGrant,
-    lookup: Lookup,
-    /// The caller's account if the service has accounts, or an empty text if the caller has none.
-    account: Option<String>,
-    result: OnceLock<LookupResult>,
-}
-
 impl Guard {
-    /// Lets `GuardLayer` answer the lookups of strict jobs from `store`, which must be the store of all its writes.
+    /// Lets `GuardLayer` answer the lookups of jobs from `store`, which must be the store of all its writes.
     /// [`Guard::connect`] does this itself.
     #[must_use]
     pub fn with_lookups(self, store: impl SharedStore) -> Self {
@@ -117,7 +98,7 @@ impl Guard {
 
     /// Raises the high-water marks for a grant in the store of the lookups.
     #[cfg(all(feature = "axum", any(feature = "postgres", feature = "sqlx")))]
-    pub(crate) async fn raise_marks(&self, grant: VerifiedGrant) {
+    pub(crate) async fn raise_fences(&self, grant: VerifiedGrant) {
         let Some(lookups) = &self.lookups else { return };
         let task = StoreTask { guard: self.clone(), work: Work::Observe(grant) };
         let result = tokio::time::timeout(TIMEOUT, (lookups.run)(task)).await;
@@ -208,8 +189,8 @@ impl PendingLookup {
         transaction: &mut S,
         keys: Vec<String>,
     ) -> Result<LookupResult, GuardError<S::Error>> {
-        // Raising the marks waits for an earlier holder's open write, and rejects its later ones. Optimistic holders do not
-        // exclude each other, so that takes an exclusive scope.
+        // Raising the high-water marks waits for an earlier holder's open write, and rejects its later ones. Optimistic
+        // holders do not exclude each other, so that takes an exclusive scope.
         let claims = self.grant.claims();
         transaction.observe(claims).await?;
         transaction.require_durable_commit().await?;
@@ -248,11 +229,5 @@ impl PendingLookup {
             body: shown.map(|response| BASE64_STANDARD.encode(&response.body)),
             headers: shown.map(|response| response.headers.clone()),
         }
-    }
-}
-
-impl fmt::Debug for Lookups {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lookups").field("id", &self.id).finish_non_exhaustive()
     }
 }

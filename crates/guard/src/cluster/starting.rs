@@ -1,6 +1,7 @@
 //! A guard that connects in the background, so that its service can serve people while the cluster is down.
-use super::{Client, SharedStore};
+use super::store::SharedStore;
 use crate::Guard;
+use ringfence_client::Client;
 use ringfence_protocol::Tenant;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::{
@@ -10,12 +11,12 @@ use tokio::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time for which a request waits for the first attempt to connect.
-const FIRST_ATTEMPT_WAIT: Duration = Duration::from_secs(4);
+/// Time for which a request waits for the first try to connect.
+const FIRST_TRY_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone)]
 enum Progress {
-    FirstAttempt,
+    FirstTry,
     Retrying,
     Connected(Guard),
 }
@@ -43,7 +44,7 @@ impl Guard {
         tenant: Tenant,
         store: impl SharedStore + Clone,
     ) -> StartingGuard {
-        let ((sender, progress), mut task) = (watch::channel(Progress::FirstAttempt), JoinSet::new());
+        let ((sender, progress), mut task) = (watch::channel(Progress::FirstTry), JoinSet::new());
         let starting_tenant = tenant.clone();
         task.spawn(async move {
             let mut guard = loop {
@@ -71,12 +72,10 @@ impl StartingGuard {
         if let Progress::Connected(guard) = &*self.progress.borrow() { Some(guard.clone()) } else { None }
     }
 
-    /// Like [`Self::get`], after waiting for up to 4 s if the first attempt to connect is still in progress.
+    /// Like [`Self::get`], after waiting for up to 4 s if the first try to connect is still in progress.
     pub async fn after_first_attempt(&self) -> Option<Guard> {
         let mut progress = self.progress.clone();
-        drop(
-            timeout(FIRST_ATTEMPT_WAIT, progress.wait_for(|it| !matches!(it, Progress::FirstAttempt))).await,
-        );
+        drop(timeout(FIRST_TRY_WAIT, progress.wait_for(|it| !matches!(it, Progress::FirstTry))).await);
         self.get()
     }
 }

@@ -32,17 +32,6 @@ pub enum Stage {
     Rejected,
 }
 
-/// Request metadata for a receipt.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Trace {
-    /// The request ID.
-    pub request_id: Option<String>,
-    /// The HTTP method.
-    pub method: Option<String>,
-    /// The request path.
-    pub route: Option<String>,
-}
-
 /// The resources of protected tables that a write has changed, as `ringfence.settle` reports them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -344,6 +333,7 @@ impl From<ReceiptClaims> for AuditReceipt {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::idempotency::attempt::Trace;
     use crate::{Command, testing::TestGrants};
     use ringfence_protocol::idempotency::IdempotencyKey;
 

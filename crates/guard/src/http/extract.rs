@@ -7,8 +7,11 @@ use super::{
     spellings::is_unusual,
 };
 use crate::{
-    effects::receipt::Trace,
-    idempotency::{attempt::Attempt, command::Command, forms::Origin, route},
+    idempotency::{
+        attempt::{Attempt, Origin, Trace},
+        command::Command,
+        route,
+    },
     precondition::{Expected, Preconditions},
     refusal::{Reason, Refusal},
     verify::{VerifiedApproval, VerifiedGrant},
@@ -76,7 +79,8 @@ impl AttemptParts {
             }
         }
 
-        let command = command.with_inputs(&self.command_headers, &self.query);
+        let query = self.query.missing_from(&command.form);
+        let command = command.with_inputs(&self.command_headers, query);
         let (command, extracted) = match self.sent.clone() {
             Some(mut sent) => {
                 sent.extent.clone_from(&command.extent);

@@ -1,14 +1,17 @@
 //! HTTP responses for errors, operation results and versioned resources.
-use crate::idempotency::extent::{add_members, with_members};
 use crate::{
     error::GuardError,
     idempotency::{
         command::Command,
-        response::{Done, KEPT_HEADERS, Outcome, VERSION_HEADER},
+        response::{Done, Outcome},
     },
     precondition::etag::Version,
     refusal::Refusal,
     telemetry::requests::UncountedRejection,
+};
+use crate::{
+    headers::{KEPT_HEADERS, VERSION_HEADER},
+    idempotency::extent::{add_members, with_members},
 };
 use axum_core::response::{IntoResponse, Response};
 use http::{
@@ -49,7 +52,7 @@ impl<E: std::error::Error + 'static> From<GuardError<E>> for Rejection {
             tracing::error!(error = source as &dyn std::error::Error, "guard store failed");
         }
         #[cfg(any(feature = "postgres", feature = "sqlx"))]
-        if matches!(&error, GuardError::Store(source) if crate::postgres::is_outage(source)) {
+        if matches!(&error, GuardError::Store(source) if crate::postgres::driver::is_outage(source)) {
             let detail = "the database is unavailable; retry with the same idempotency key";
             return Problem::new(ErrorCode::Busy, detail).into();
         }
@@ -169,7 +172,7 @@ pub const OUTCOME_HEADER: &str = "ringfence-outcome";
 /// `same-key; for_ms=86400000`.
 pub const RETRY_HEADER: &str = "ringfence-retry";
 
-/// The first attempt receives the full response. Retries receive the stored part, marked as replayed.
+/// The first request receives the full response. Retries receive the stored part, flagged as replayed.
 impl IntoResponse for Done {
     fn into_response(self) -> Response {
         let Self { outcome, response: reply, .. } = self;

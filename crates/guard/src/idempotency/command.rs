@@ -50,7 +50,7 @@ pub struct Command {
     pub(crate) is_wrapped: bool,
     business_key: Option<Box<str>>,
     pub(crate) extent: Extent,
-    /// The body of a request to the router, with only those secrets marked that 0.2.0 has recognized.
+    /// The body of a request to the router, with only those secrets flagged that 0.2.0 has recognized.
     pub(crate) earlier_body: Option<Box<Value>>,
 }
 
@@ -132,9 +132,8 @@ impl Command {
     pub(crate) fn with_inputs(
         self,
         headers: &[(&str, Option<String>)],
-        query: &crate::http::query::Query,
+        query: serde_json::Map<String, Value>,
     ) -> Self {
-        let query = query.missing_from(&self.form);
         let command = self.with_headers(headers.iter().map(|(name, value)| (*name, value.as_deref())));
         if query.is_empty() {
             return command;

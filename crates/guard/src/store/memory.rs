@@ -1,20 +1,22 @@
 //! An in-memory store for tests. It provides no protection across restarts.
-use super::{InProcess, Transaction};
+use super::history;
 use crate::{
-    admission::{Admission, Verdict, check_admission},
+    admission::{
+        Admission, Verdict, check_admission,
+        records::{MAX_CHANGES, Records},
+    },
     effects::outbox::{MessageClaim, OutboxMessage, PendingMessage},
     error::GuardError,
     fence::{
         bindings,
         events::learn,
-        high_water_marks::{
-            HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm, observe_grant,
-        },
+        high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeFences, observe_grant},
     },
-    history::local::History,
-    history::{ClusterDecision, Reseeded, UndecidedCluster, local},
-    idempotency::{MAX_CHANGES, Record, RecordId, Records, StoredResponse, command::Request},
+    history::{ClusterDecision, History, Reseeded, UndecidedCluster},
+    idempotency::{Record, RecordId, StoredResponse, command::Request},
     precondition::etag::Version,
+    realm::Realm,
+    transaction::{InProcess, Transaction},
 };
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, OperationId, OperationState, ResourceId, Scope,
@@ -45,7 +47,7 @@ pub struct MemoryTransaction<'s, D> {
 #[derive(Debug, Clone, Default)]
 struct Rows {
     history: History,
-    realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeMarks>>,
+    realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeFences>>,
     incarnations: BTreeMap<ClusterId, KnownIncarnation>,
     withdrawals: BTreeMap<(ClusterId, ApprovalId), u64>,
     fence_holders: BTreeMap<Realm, BTreeMap<Fence, LeaseId>>,
@@ -141,11 +143,11 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     }
 
     async fn reseed(&mut self, grant: &GrantClaims, scopes: &[Scope]) -> Result<Reseeded, GuardError<!>> {
-        local::reseed(&mut self.working.rows, grant, scopes).map_err(GuardError::Store)
+        history::reseed(&mut self.working.rows, grant, scopes).map_err(GuardError::Store)
     }
 
     async fn undecided_clusters(&mut self, realm: &Realm) -> Result<Vec<UndecidedCluster>, GuardError<!>> {
-        local::undecided_clusters(&mut self.working.rows, realm).map_err(GuardError::Store)
+        history::undecided_clusters(&mut self.working.rows, realm).map_err(GuardError::Store)
     }
 
     async fn decide_cluster(
@@ -154,10 +156,10 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         other: ClusterId,
         decision: ClusterDecision,
     ) -> Result<(), GuardError<!>> {
-        local::decide_cluster(&mut self.working.rows, realm, other, decision)
+        history::decide_cluster(&mut self.working.rows, realm, other, decision)
     }
 
-    async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<!>> {
+    async fn fences_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences, GuardError<!>> {
         self.working.rows.at(realm, scope).map_err(GuardError::Store)
     }
 
@@ -175,7 +177,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         now_unix_ms: u64,
         limit: u32,
     ) -> Result<Vec<Record>, GuardError<!>> {
-        local::unknown_at(&mut self.working.rows, realm, now_unix_ms, limit).map_err(GuardError::Store)
+        history::unknown_at(&mut self.working.rows, realm, now_unix_ms, limit).map_err(GuardError::Store)
     }
 
     async fn changed_since(
@@ -218,12 +220,12 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     }
 
     async fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64, GuardError<!>> {
-        local::retire_before(&mut self.working.rows, realm, ended_unix_ms).map_err(GuardError::Store)
+        history::retire_before(&mut self.working.rows, realm, ended_unix_ms).map_err(GuardError::Store)
     }
 }
 
 impl Rows {
-    fn of(&self, realm: &Realm) -> Option<&BTreeMap<Box<str>, ModeMarks>> {
+    fn of(&self, realm: &Realm) -> Option<&BTreeMap<Box<str>, ModeFences>> {
         self.realms.get(realm)
     }
 }
@@ -231,23 +233,23 @@ impl Rows {
 impl HighWaterMarks for Rows {
     type Error = !;
 
-    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> Result<(), !> {
+    fn raise(&mut self, realm: &Realm, scope: &Scope, fences: &ModeFences) -> Result<(), !> {
         let scopes = self.realms.entry(realm.clone()).or_default();
-        scopes.entry(scope.as_str().into()).or_default().raise(marks);
+        scopes.entry(scope.as_str().into()).or_default().raise(fences);
         Ok(())
     }
 
-    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, !> {
-        let marks = self.of(realm).and_then(|scopes| scopes.get(scope));
-        Ok(marks.copied().unwrap_or_default())
+    fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences, !> {
+        let fences = self.of(realm).and_then(|scopes| scopes.get(scope));
+        Ok(fences.copied().unwrap_or_default())
     }
 
-    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeMarks, !> {
-        let mut greatest = ModeMarks::default();
+    fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeFences, !> {
+        let mut greatest = ModeFences::default();
         if let Some(scopes) = self.of(realm) {
             let from_prefix = scopes.range::<str, _>((Included(prefix), Unbounded));
-            for (_, marks) in from_prefix.take_while(|(scope, _)| scope.starts_with(prefix)) {
-                greatest.raise(marks);
+            for (_, fences) in from_prefix.take_while(|(scope, _)| scope.starts_with(prefix)) {
+                greatest.raise(fences);
             }
         }
         Ok(greatest)

@@ -182,7 +182,7 @@ pub struct GatewayStart {
     pub needs_exclusive: bool,
     /// Whether to return the lease's grant, for a guarded upstream.
     pub needs_grant: bool,
-    /// The client's key, if the first copy forwards it in place of the operation's ID.
+    /// The client's key, if the first send forwards it in place of the operation's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream_key: Option<String>,
 }
@@ -350,17 +350,6 @@ pub struct GatewayStatus {
     /// The calls of MCP read tools that an inspection must repeat, in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tool_calls: Vec<String>,
-    /// Always true in a wait. Only for a rolling upgrade: without it, an earlier gateway checks no objects.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub checks_objects: bool,
-    /// Always true in a wait. Only for a rolling upgrade: without it, an earlier gateway omits the kinds `patch` and
-    /// `create`, and the `changes` of a report.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub has_finer_kinds: bool,
-    /// Always true in a wait and a read. Only for a rolling upgrade: without it, an earlier gateway reports no read
-    /// positions and no demands of a guard.
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    pub tracks_positions: bool,
     /// The `Ringfence-Read-Position` to send with this attempt, if the write has asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<String>,
@@ -370,7 +359,7 @@ pub struct GatewayStatus {
     /// The resources whose position in `read_positions` is that of a job's draft, which a new read cannot replace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drafted_resources: Vec<String>,
-    /// Set with `fence` if a lookup can fence out the write's copies, or its guard has a say in its approval.
+    /// Set with `fence` if a lookup can fence out the write's sends, or its guard has a say in its approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<GuardedAttempt>,
     /// The grant for the `lookup_fence` of `guard`.

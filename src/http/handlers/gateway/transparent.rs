@@ -86,9 +86,6 @@ pub(crate) async fn wait(
             wait: state.write_wait(run, &request, now.log_ms),
             run: Some(run),
             allow: state.allow_list(&subject).filter(|_| request.operation.is_none()).map(<[_]>::to_vec),
-            checks_objects: true,
-            has_finer_kinds: true,
-            tracks_positions: true,
             ..GatewayStatus::default()
         })
     });
@@ -122,7 +119,7 @@ async fn until_ready(
         {}
     };
     call.app.draining.run_until_cancelled(timeout(limit, ready)).await;
-    waiter.mark_responded();
+    waiter.note_responded();
     Ok(check().0)
 }
 

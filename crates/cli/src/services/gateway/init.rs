@@ -1,5 +1,5 @@
 //! `ringfence gateway init`
-use super::tools::until_signal;
+use super::{text::preset_help, tools::until_signal};
 use crate::shared::{
     failure::Failure,
     input::{
@@ -15,13 +15,13 @@ use std::path::PathBuf;
 
 /// Print the configuration of an upstream, from a preset or as a draft for a guarded service, an OpenAPI document or an MCP server.
 ///
-/// In a draft, comments mark what the document or the server does not state. With --mcp, the server is started or
+/// In a draft, comments flag what the document or the server does not state. With --mcp, the server is started or
 /// contacted to list its tools, and no tool is called.
 #[derive(Debug, Args)]
 #[command(group(clap::ArgGroup::new("source").required(true).args(["preset", "guarded", "openapi", "mcp"])))]
 #[command(group(clap::ArgGroup::new("server").args(["command", "upstream_url"])))]
 pub(super) struct InitArgs {
-    #[arg(long, help = super::preset_help(), value_name = "PRESET", conflicts_with_all = ["openapi", "path", "tag"])]
+    #[arg(long, help = preset_help(), value_name = "PRESET", conflicts_with_all = ["openapi", "path", "tag"])]
     preset: Option<Preset>,
     /// Also print the preset's routes, to read or edit them.
     #[arg(long, conflicts_with_all = ["openapi", "mcp"])]

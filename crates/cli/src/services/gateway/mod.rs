@@ -5,7 +5,8 @@ mod init;
 pub mod pinned;
 mod remove;
 mod renewable;
-pub mod store;
+pub mod starter_policies;
+mod text;
 mod tools;
 mod working_directory;
 
@@ -14,6 +15,7 @@ use crate::{
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
+        gateway_store,
         global::Global,
         local::TOKEN_FILE,
         output,
@@ -24,18 +26,14 @@ use crate::{
 use clap::{Args, Subcommand};
 use http::{HeaderName, HeaderValue};
 use ringfence_client::Error;
-use ringfence_gateway::{Preset, Server, Verdict};
+use ringfence_gateway::{Server, Verdict};
 use ringfence_protocol::{Reason, Role};
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
 };
+use text::print;
 use tokio_util::sync::CancellationToken;
-
-fn preset_help() -> String {
-    let [others @ .., last] = Preset::ALL.map(Preset::name);
-    format!("One of {} and {last}", others.join(", "))
-}
 
 /// Protect HTTP APIs, SSH hosts and MCP servers that cannot embed the guard.
 ///
@@ -44,7 +42,7 @@ fn preset_help() -> String {
 #[derive(Debug, Args)]
 pub(crate) struct GatewayArgs {
     /// Configuration file, TOML.
-    #[arg(long, global = true, value_name = "FILE", default_value = store::DEFAULT_CONFIG)]
+    #[arg(long, global = true, value_name = "FILE", default_value = crate::shared::local::DEFAULT_CONFIG)]
     config: PathBuf,
     /// Use your own configuration for all directories, in ~/.config/ringfence or below XDG_CONFIG_HOME. Any command that finds
     /// no nearer cluster then starts one for it in the background.
@@ -126,8 +124,8 @@ pub(crate) async fn run(
     }
     let connection = &connection;
 
-    if args.config == Path::new(store::DEFAULT_CONFIG) && !args.config.exists() {
-        args.config = store::nearest_config().unwrap_or(args.config);
+    if args.config == Path::new(crate::shared::local::DEFAULT_CONFIG) && !args.config.exists() {
+        args.config = gateway_store::nearest_config().unwrap_or(args.config);
     }
     match args.command {
         Some(GatewayCommand::Add(new)) => return add::run(*new, &args.config, args.global, connection).await,
@@ -141,10 +139,6 @@ pub(crate) async fn run(
         Some(GatewayCommand::Status) => freeze::gateway::status(connection, how).await,
     }
     .map(|()| ExitCode::SUCCESS)
-}
-
-pub(crate) fn print(text: &str) -> Result<(), Failure> {
-    output::line(text).map_err(Failure::of_output)
 }
 
 fn client(connection: &ConnectionArgs) -> Result<ringfence_client::Client, Failure> {

@@ -1,9 +1,12 @@
 //! The layer for an application whose routes people and agents share.
 #[cfg(feature = "sqlx")]
+pub(super) mod classify;
+#[cfg(feature = "sqlx")]
 pub(super) mod operations;
 
 use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes, caching,
+    caller::{AgentFunction, BoxFuture, LAYER_ORDER, UnknownCaller},
     headers::read_positions,
     lookup::{Account, RefusedRoute},
     read_position::{ReadPosition, Shown, add_version},
@@ -11,21 +14,20 @@ use super::{
     writer::{Agent, Caller},
 };
 use crate::{
-    Guard, Version, cluster::StartingGuard, postgres::agent_mark, telemetry::requests::count_rejection,
+    Guard, Version, cluster::StartingGuard, postgres::agent_tag, telemetry::requests::count_rejection,
 };
 use axum::extract::MatchedPath;
 use axum_core::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use http::{HeaderMap, Method, StatusCode, header::UPGRADE, request::Parts};
+use http::{Method, StatusCode, header::UPGRADE, request::Parts};
 use ringfence_protocol::{
     Action, ErrorCode, GRANT_HEADER, PREVIEW_HEADER, Problem, ResourceId, WANT_READ_POSITION_HEADER,
     api::Lookup,
 };
 use std::{
     fmt, mem,
-    pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -33,39 +35,6 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 const DISCOVERY_PATH: &str = "/.well-known/ringfence-guard";
-
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-type AgentFunction = dyn Fn(Parts) -> BoxFuture<Result<Option<String>, Response>> + Send + Sync;
-
-const LAYER_ORDER: &str = "if a middleware logs callers in, the service must add it with `Router::layer` after `ProtectLayer`, so that it runs first";
-
-/// A caller of a declared route whom the function `agent` has not recognized.
-#[derive(Clone)]
-pub(super) struct UnknownCaller {
-    agent: Arc<AgentFunction>,
-    /// The request's headers and number of extensions at that time.
-    seen: (HeaderMap, usize),
-}
-
-impl UnknownCaller {
-    /// Asks again if a later middleware has added to the request, because that can be the login.
-    pub(super) async fn require_person(&self, head: &Parts) -> Result<(), Rejection> {
-        // The layer has since added the `Caller`.
-        let is_unchanged = head.headers == self.seen.0 && head.extensions.len() == self.seen.1 + 1;
-        if is_unchanged || !matches!((self.agent)(head.clone()).await, Ok(Some(_))) {
-            return Ok(());
-        }
-        let detail =
-            format!("the guard ran before the login of this agent, and nothing was written; {LAYER_ORDER}");
-        Err(Problem::new(ErrorCode::Forbidden, detail).into())
-    }
-}
-
-impl fmt::Debug for UnknownCaller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("UnknownCaller")
-    }
-}
 
 /// Guards the writes of agents to protected tables, and leaves those of people as they are.
 ///
@@ -76,10 +45,10 @@ impl fmt::Debug for UnknownCaller {
 pub struct ProtectLayer {
     guard: StartingGuard,
     routes: Routes,
-    agent: Arc<AgentFunction>,
+    pub(super) agent: Arc<AgentFunction>,
     unguarded: Arc<Vec<(Method, &'static str)>>,
     #[cfg(feature = "sqlx")]
-    endpoints: Arc<[(String, operations::Classify)]>,
+    endpoints: Arc<[(String, classify::Classify)]>,
     uses_positions: bool,
 }
 
@@ -174,12 +143,12 @@ impl ProtectLayer {
             let resource = self.resource_of_read(&head);
             let position = self.position_for(&head, resource.as_ref()).await?;
             let is_read = head.method.is_safe();
-            let is_marked = is_read && self.marks_read(&head).await?;
+            let is_tagged = is_read && self.tags_read(&head).await?;
             let version = self.version_of(resource, position.as_ref()).await;
             let request = Request::from_parts(head, body);
             let handler = Box::pin(async {
-                match (is_read, is_marked) {
-                    (true, true) => agent_mark::marked(read(request, version, inner)).await,
+                match (is_read, is_tagged) {
+                    (true, true) => agent_tag::tagged(read(request, version, inner)).await,
                     (true, false) => read(request, version, inner).await,
                     (false, _) => self.write(request, inner).await.unwrap_or_else(|rejection| rejection),
                 }
@@ -208,7 +177,7 @@ impl ProtectLayer {
     }
 
     /// Returns whether a read is an agent's, whose handler must then change no protected row.
-    async fn marks_read(&self, head: &Parts) -> Result<bool, Response> {
+    async fn tags_read(&self, head: &Parts) -> Result<bool, Response> {
         if self.is_unguarded(&head.method, head) {
             return Ok(false);
         }
@@ -337,7 +306,7 @@ impl ProtectLayer {
         let Agent { guard, route, .. } = *agent;
         let grant = request.headers().get(GRANT_HEADER).cloned();
         let layer = GuardLayer::new(guard.clone()).with_routes(Routes([route].into()));
-        let response = agent_mark::marked(call(layer.layer(inner), request)).await;
+        let response = agent_tag::tagged(call(layer.layer(inner), request)).await;
         if response.headers().contains_key(OUTCOME_HEADER) {
             return Ok(response);
         }
@@ -346,7 +315,7 @@ impl ProtectLayer {
         if response.status() == StatusCode::INTERNAL_SERVER_ERROR
             && let Some(grant) = grant.and_then(|it| guard.authenticate_cached(it.to_str().ok()?).ok())
         {
-            guard.raise_marks(grant).await;
+            guard.raise_fences(grant).await;
         }
         if response.status().is_success() {
             let cause = "the handler of a guarded route must return the response of `Writer::write`; its write was not checked";
@@ -407,7 +376,7 @@ fn refuse_preview(head: &Parts) -> Result<(), Response> {
     Ok(())
 }
 
-/// The socket is served by a task of its own, which no mark reaches.
+/// The socket is served by a task of its own, which no tag reaches.
 fn refuse_websocket(head: &Parts) -> Result<(), Response> {
     if head
         .headers

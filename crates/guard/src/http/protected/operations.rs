@@ -1,4 +1,5 @@
 //! Serves a request to an endpoint as the read, the write or the unguarded route that its operation is.
+use super::classify::{Classify, Operation};
 use super::{
     Inner, ProtectLayer, call, forbid, matched_path, refuse_preview, refuse_websocket, wants_position,
 };
@@ -7,7 +8,7 @@ use crate::{
         Route, caching,
         writer::{self, Caller},
     },
-    postgres::agent_mark,
+    postgres::agent_tag,
 };
 use axum_core::{
     extract::{FromRequest, Request},
@@ -16,36 +17,6 @@ use axum_core::{
 use bytes::Bytes;
 use http::request::Parts;
 use serde_json::Value;
-use std::{fmt, sync::Arc};
-
-/// The meaning of an agent's request to an [`Endpoint`](crate::http::Endpoint).
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Operation {
-    /// It needs no lease, gets a read position, and cannot change a protected row.
-    Read,
-    /// It gets 403 unless the endpoint [declares](crate::http::Endpoint::write) its name.
-    Write {
-        /// The name of the write, such as a JSON-RPC method.
-        name: String,
-        /// Everything that decides its effect, and nothing that a retry changes, such as a JSON-RPC ID. Approvers see it.
-        arguments: Value,
-    },
-    /// Agents can use it without any check, as they need for a login.
-    Unguarded,
-}
-
-type Function = dyn Fn(&Parts, &[u8]) -> Option<Operation> + Send + Sync;
-
-/// The owner's function that finds the operation of a request.
-#[derive(Clone)]
-pub(in crate::http) struct Classify(pub(in crate::http) Arc<Function>);
-
-impl fmt::Debug for Classify {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Classify")
-    }
-}
 
 impl ProtectLayer {
     /// The writes of an endpoint are among the layer's routes.
@@ -102,7 +73,7 @@ impl ProtectLayer {
     ) -> Result<Response, Response> {
         refuse_websocket(&head)?;
         let position = self.position_of(None, &head, None).await?;
-        let handler = Box::pin(agent_mark::marked(call_as(Caller::Unchecked, head, body.into(), inner)));
+        let handler = Box::pin(agent_tag::tagged(call_as(Caller::Unchecked, head, body.into(), inner)));
         Ok(match position {
             Some(position) => position.respond(handler).await,
             None => handler.await,

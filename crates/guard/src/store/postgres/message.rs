@@ -1,7 +1,7 @@
 //! Encodes the arguments and decodes the results of the functions in `schema/api/` that begin and end a write.
 use super::{
     rows,
-    statement::{Statement, Value},
+    statement::{MAX_DURATION_MS, Statement, Value},
 };
 use crate::{
     admission::{Admission, Effect, Verdict},
@@ -13,16 +13,12 @@ use crate::{
         response::{Done, Outcome, WriteResponse},
     },
     precondition::{Expected, etag::Version},
-    refusal::{Reason, StaleCause},
-    store::calls::{FailedWrite, FinishedWrite},
-    verify::approval,
+    refusal::{BOUND_FIELDS, Reason, StaleCause},
+    transaction::calls::{FailedWrite, FinishedWrite},
 };
 use ringfence_protocol::{Fence, LeaseId, Mode, OperationId, OperationState, Scope, id::ClusterId};
 use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::{Value as Json, json};
-
-/// Maximum duration: thousands of years, yet small enough to add to a timestamp without overflowing `bigint`.
-pub(super) const MAX_DURATION_MS: u64 = 1 << 50;
 
 /// Admits a write, and prepares the transaction for its handler. The first item of the result is that of `begin_write`.
 ///
@@ -375,7 +371,7 @@ impl SqlRefusal {
             Self::GrantExpired { lease, failover: false, .. } => Reason::GrantExpired { lease },
             Self::ApprovalRequired => Reason::ApprovalRequired,
             Self::ApprovalMismatch { what } => {
-                let known = approval::BOUND_FIELDS.into_iter().find(|bound| *bound == what);
+                let known = BOUND_FIELDS.into_iter().find(|bound| *bound == what);
                 Reason::ApprovalMismatch { what: known.ok_or_else(|| serde_json::Error::custom(what))? }
             }
             Self::ApprovalExpired { withdrawn: true } => Reason::ApprovalWithdrawn,

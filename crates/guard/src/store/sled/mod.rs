@@ -1,33 +1,35 @@
-//! A store for services that keep their data in sled. Marks, records and the service's write commit in one sled
-//! transaction.
+//! A store for services that keep their data in sled. High-water marks, records and the service's write commit in one
+//! sled transaction.
 //!
 //! A commit syncs sled's files, which sled itself does not do on Linux. But sled also moves data between commits, without
-//! a sync, so a power loss could still drop marks and idempotency keys. Therefore:
+//! a sync, so a power loss could still drop high-water marks and idempotency keys. Therefore:
 //!
-//! - After it is opened, the store accepts no write until its marks are reseeded from the fences stream. This applies
-//!   to every start, because a power loss can also drop any sign of the unclean stop.
+//! - After it is opened, the store accepts no write until its high-water marks are reseeded from the fences stream.
+//!   This applies to every start, because a power loss can also drop any sign of the unclean stop.
 //! - Claims for external effects are rejected, because a lost claim would let the effect run twice.
+mod fences;
 mod files;
-mod marks;
 mod records;
 mod rows;
 mod trees;
 
 pub use trees::Trees;
 
-use super::InProcess;
 use crate::{
-    admission::{Admission, Effect, Verdict, check_admission},
+    admission::{Admission, Effect, Verdict, check_admission, records::Records},
     effects::outbox::{MessageClaim, OutboxMessage, PendingMessage, Sender},
     error::GuardError,
     fence::{
         events::learn,
-        high_water_marks::{HighWaterMarks, ModeMarks, Realm, observe_grant},
+        high_water_marks::{HighWaterMarks, ModeFences, observe_grant},
     },
     guard::Guard,
-    history::{ClusterDecision, Reseeded, UndecidedCluster, local},
-    idempotency::{Record, RecordId, Records},
+    history::{ClusterDecision, Reseeded, UndecidedCluster},
+    idempotency::{Record, RecordId},
     precondition::{Expected, etag::Version},
+    realm::Realm,
+    store::history,
+    transaction::InProcess,
     write::Write,
 };
 use ringfence_protocol::{
@@ -62,7 +64,7 @@ impl From<sled::Error> for GuardError<sled::Error> {
 pub struct SledStore {
     tree: sled::Tree,
     files: files::Files,
-    /// The Unix time, in seconds, at which each tenant's marks were reseeded.
+    /// The Unix time, in seconds, at which each tenant's high-water marks were reseeded.
     reseeded: BTreeMap<Realm, u64>,
     is_intact: bool,
 }
@@ -93,7 +95,7 @@ impl SledStore {
 
     /// Accepts the writes of `guard` from now on. First start the fences stream without a revision, and apply its
     /// messages up to and including the first that has one.
-    pub fn mark_reseeded(&mut self, guard: &Guard) {
+    pub fn note_reseeded(&mut self, guard: &Guard) {
         self.reseeded.entry(guard.realm().clone()).or_insert(guard.now_unix_ms() / 1000);
     }
 
@@ -149,7 +151,7 @@ impl Write<Transaction<'_>> {
 
 impl InProcess for Transaction<'_> {}
 
-impl super::Transaction for Transaction<'_> {
+impl crate::transaction::Transaction for Transaction<'_> {
     type Error = sled::Error;
     type Target = Trees;
 
@@ -215,7 +217,7 @@ impl super::Transaction for Transaction<'_> {
         self.rows.evict_expired(now_unix_ms)?;
         for item in withdrawals {
             self.rows.put_until(
-                &marks::withdrawal_key(realm.cluster, item.withdrawn),
+                &fences::withdrawal_key(realm.cluster, item.withdrawn),
                 &true,
                 item.until_unix_ms,
             )?;
@@ -224,11 +226,11 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn reseed(&mut self, grant: &GrantClaims, scopes: &[Scope]) -> Result<Reseeded> {
-        Ok(local::reseed(&mut self.rows, grant, scopes)?)
+        Ok(history::reseed(&mut self.rows, grant, scopes)?)
     }
 
     async fn undecided_clusters(&mut self, realm: &Realm) -> Result<Vec<UndecidedCluster>> {
-        Ok(local::undecided_clusters(&mut self.rows, realm)?)
+        Ok(history::undecided_clusters(&mut self.rows, realm)?)
     }
 
     async fn decide_cluster(
@@ -237,10 +239,10 @@ impl super::Transaction for Transaction<'_> {
         other: ClusterId,
         decision: ClusterDecision,
     ) -> Result<()> {
-        local::decide_cluster(&mut self.rows, realm, other, decision)
+        history::decide_cluster(&mut self.rows, realm, other, decision)
     }
 
-    async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks> {
+    async fn fences_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeFences> {
         Ok(self.rows.at(realm, scope)?)
     }
 
@@ -253,7 +255,7 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn unknown_at(&mut self, realm: &Realm, now_unix_ms: u64, limit: u32) -> Result<Vec<Record>> {
-        Ok(local::unknown_at(&mut self.rows, realm, now_unix_ms, limit)?)
+        Ok(history::unknown_at(&mut self.rows, realm, now_unix_ms, limit)?)
     }
 
     async fn changed_since(
@@ -300,6 +302,6 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64> {
-        Ok(local::retire_before(&mut self.rows, realm, ended_unix_ms)?)
+        Ok(history::retire_before(&mut self.rows, realm, ended_unix_ms)?)
     }
 }

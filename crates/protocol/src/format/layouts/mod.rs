@@ -180,7 +180,7 @@ record_layout!(with_json GatewayStatus {
         7 => is_conflict_final since 18,
         8 => drafted_resources since 18,
     }
-    omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits, lookup_grant }
+    omitted { run, warning, session, own_commits, lookup_grant }
 });
 
 #[cfg(feature = "json")]
@@ -214,7 +214,7 @@ record_layout!(with_json CheckRules {
         1 => edit since 17,
         2 => repeats_reads since 18,
         3 => may_follow_listing since 18,
-        4 => keeps_no_copy since 18,
+        4 => keeps_no_read since 18,
         5 => patch_body since 18,
     }
 });
