@@ -19,8 +19,11 @@ use rusqlite::Connection;
 use std::sync::{Arc, Mutex, PoisonError};
 use tower::ServiceExt;
 
+const APPEND: &str = "INSERT INTO rows (agent, job, action) VALUES (?1, ?2, ?3)";
+
 #[derive(Debug, Clone)]
 pub(crate) struct JobTarget {
+    guard: Guard,
     router: Router,
     database: Arc<Mutex<Connection>>,
 }
@@ -43,18 +46,20 @@ impl JobTarget {
         let guard = guard.with_lookups(Arc::clone(&database));
         // This declares that every handler is guarded. Otherwise a lookup could not show that a POST is absent.
         let (layer, store) = (GuardLayer::new(guard.clone()).with_previews(), Arc::clone(&database));
+        let writer = guard.clone();
 
         let append = move |Path(row): Path<(u32, u32, String)>, action: GuardedAction| async move {
             let attempt = action.attempt(Command::new(&format!("jobs/{}", row.0), "append", &row)?)?;
             let mut database = store.lock().unwrap_or_else(PoisonError::into_inner);
             let transaction = sqlite::begin(&mut database).expect("the database has one connection");
-            let written = guard.write(transaction, &attempt, |transaction| {
-                transaction.execute("INSERT INTO rows (agent, job, action) VALUES (?1, ?2, ?3)", row)?;
+            let written = writer.write(transaction, &attempt, |transaction| {
+                transaction.execute(APPEND, row)?;
                 Ok(WriteResponse::new(201))
             });
             Ok::<_, Rejection>(written?)
         };
         Ok(Self {
+            guard,
             router: Router::new().route("/{agent}/{job}/{action}", post(append)).route_layer(layer),
             database,
         })
@@ -66,13 +71,37 @@ impl JobTarget {
         Response::from_parts(head, to_bytes(body, usize::MAX).await.expect("the body is in memory"))
     }
 
-    pub(crate) fn record_rows(&self, recorder: &Recorder) -> Result<()> {
+    /// Shows the guard a grant, without a write.
+    pub(crate) fn observe(&self, grant: &str) -> Result<()> {
+        let grant = self.guard.authenticate_cached(grant)?;
+        let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        self.guard.observe(sqlite::begin(&mut database)?, &grant)?;
+        Ok(())
+    }
+
+    /// Writes as a person does, without a grant.
+    pub(crate) fn append_by_hand(&self, agent: u32, job: u32, action: &str) -> Result<()> {
+        self.database.lock().unwrap_or_else(PoisonError::into_inner).execute(APPEND, (agent, job, action))?;
+        Ok(())
+    }
+
+    /// Returns the agent, job and action of each row, oldest first.
+    pub(crate) fn rows(&self) -> Result<Vec<(u32, u32, String)>> {
         let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
         let mut query = database.prepare("SELECT agent, job, action FROM rows ORDER BY id")?;
-        for row in query.query_map([], |row| {
-            Ok(Event::JobRow { agent: row.get(0)?, job: row.get(1)?, action: row.get(2)? })
-        })? {
-            recorder.record(row?);
+        let rows = query.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
+        Ok(rows.collect::<rusqlite::Result<Vec<(u32, u32, String)>>>()?)
+    }
+
+    /// Returns the actions of one job, oldest first.
+    pub(crate) fn actions(&self, agent: u64, job: u32) -> Result<Vec<String>> {
+        let own = self.rows()?.into_iter().filter(|row| u64::from(row.0) == agent && row.1 == job);
+        Ok(own.map(|(_, _, action)| action).collect())
+    }
+
+    pub(crate) fn record_rows(&self, recorder: &Recorder) -> Result<()> {
+        for (agent, job, action) in self.rows()? {
+            recorder.record(Event::JobRow { agent, job, action });
         }
         Ok(())
     }

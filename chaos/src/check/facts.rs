@@ -106,8 +106,6 @@ pub struct HistoryIndex<'a> {
     pub lost: Vec<(u64, &'a str)>,
     /// The time, agent, job and action of each row in the target of the jobs.
     pub job_rows: Vec<(u64, u32, (u32, &'a str))>,
-    /// The agent and the number of each job that was in progress during a restore.
-    pub jobs_across_restore: Vec<(u64, u32)>,
     /// The jobs that have stopped, each with the time at which that was seen.
     pub stopped_jobs: Vec<(u64, &'a crate::history::StoppedJob)>,
     /// Gaps in the watch stream.
@@ -205,7 +203,6 @@ impl<'a> HistoryIndex<'a> {
             Event::Kept(intent) => drop(self.kept.insert(intent.id, intent)),
             Event::JobRow { agent, job, action } => self.job_rows.push((at_us, *agent, (*job, action))),
             Event::JobStopped(job) => self.stopped_jobs.push((at_us, job)),
-            Event::JobAcrossRestore { agent, job } => self.jobs_across_restore.push((*agent, *job)),
             Event::Lost { what } => self.lost.push((at_us, what)),
             Event::Gap { why } => self.gaps.push((at_us, why)),
             Event::Wrote(written) => self.ledger.push(written),

@@ -1,6 +1,6 @@
 //! Checks jobs by the rows of their target, and by their state when they have stopped.
 use super::{Findings, HistoryIndex};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The number of a job, and one of its actions.
 type Row<'a> = (u32, &'a str);
@@ -16,25 +16,11 @@ fn may_follow(previous: Option<Row<'_>>, row: Row<'_>) -> bool {
     }
 }
 
-/// A restore loses the end of a job's history. Its worker can then back out after it has shipped, or take a released
-/// reservation for a current one. The idempotency keys must still keep it from paying or shipping twice.
 pub(super) fn whole(facts: &HistoryIndex<'_>) -> Findings {
-    let (mut findings, mut latest, mut seen) = (Findings::default(), BTreeMap::new(), BTreeSet::new());
+    let (mut findings, mut latest) = (Findings::default(), BTreeMap::new());
     for &(at_us, agent, row) in &facts.job_rows {
-        let is_across_restore = |job| facts.jobs_across_restore.contains(&(agent.into(), job));
-        let (previous, is_new) = (latest.insert(agent, row), seen.insert((agent, row)));
-
-        let is_allowed = match previous {
-            Some((job, _)) if is_across_restore(job) && row.0 == job => {
-                is_new || matches!(row.1, "reserve" | "release")
-            }
-            Some((job, _)) if is_across_restore(job) => {
-                row == (job + 1, "reserve")
-                    && ["pay", "ship"].iter().all(|it| seen.contains(&(agent, (job, it))))
-            }
-            Some(_) | None => may_follow(previous, row),
-        };
-        findings.expect(is_allowed, at_us, || {
+        let previous = latest.insert(agent, row);
+        findings.expect(may_follow(previous, row), at_us, || {
             format!("the target has {row:?} after {previous:?} for the jobs of agent {agent}")
         });
     }
@@ -45,10 +31,8 @@ pub(super) fn whole(facts: &HistoryIndex<'_>) -> Findings {
 pub(super) fn stopped(facts: &HistoryIndex<'_>) -> Findings {
     let (mut findings, mut earlier) = (Findings::default(), BTreeMap::new());
     for &(at_us, job) in &facts.stopped_jobs {
-        if facts.jobs_across_restore.contains(&(job.agent, job.job)) {
-            continue;
-        }
-        let before = earlier.insert((job.agent, job.job), job.attempts);
+        // A restore rewinds the count of attempts to that of its backup.
+        let before = earlier.insert((job.incarnation, job.agent, job.job), job.attempts);
         let has_used_attempts =
             before == Some(job.attempts) || job.attempts >= before.unwrap_or(0) + job.max_attempts;
         findings.expect(has_used_attempts, at_us, || {
@@ -64,26 +48,31 @@ pub(super) fn stopped(facts: &HistoryIndex<'_>) -> Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::StoppedJob;
+    use crate::{
+        check::facts::FaultEvent,
+        history::{FaultPhase, StoppedJob},
+    };
 
     #[test]
     fn an_early_stop_or_a_lost_write_set_is_a_violation() {
-        let violations = |attempts, has_write_set| {
+        let violations = |incarnation, attempts, has_write_set| {
             let first = StoppedJob {
                 agent: 7,
                 job: 0,
+                incarnation: 1,
                 attempts: 3,
                 max_attempts: 2,
                 needs_write_set: true,
                 has_write_set: true,
             };
-            let second = StoppedJob { attempts, has_write_set, ..first };
+            let second = StoppedJob { incarnation, attempts, has_write_set, ..first };
             let mut facts = HistoryIndex::default();
             facts.stopped_jobs = vec![(0, &first), (1, &second)];
             stopped(&facts).violations.len()
         };
-        assert_eq!([violations(3, true), violations(5, true)], [0, 0]);
-        assert_eq!([violations(4, true), violations(5, false)], [1, 1]);
+        assert_eq!([violations(1, 3, true), violations(1, 5, true), violations(2, 2, true)], [0, 0, 0]);
+        assert_eq!([violations(1, 4, true), violations(1, 5, false)], [1, 1]);
+        assert_eq!([violations(2, 1, true), violations(2, 2, false)], [1, 1]);
     }
 
     #[test]
@@ -95,16 +84,20 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_a_restore_has_interrupted_may_back_out_but_pays_once() {
-        let violations = |restored: &[(u64, u32)], further: &'static str| {
-            let rows = [(0, "reserve"), (0, "pay"), (0, "ship"), (0, further), (1, "reserve")];
+    fn a_restore_excuses_no_repeated_or_skipped_write() {
+        let violations = |before: &[&'static str], after: &[&'static str]| {
+            let before = before.iter().map(|action| (0, 7, (0, *action)));
+            let after = after.iter().map(|action| (2, 7, (0, *action)));
+            let phase = FaultPhase::Installed;
             let mut facts = HistoryIndex::default();
-            facts.job_rows = rows.into_iter().map(|row| (0, 7, row)).collect();
-            facts.jobs_across_restore = restored.to_vec();
+            facts.faults = vec![FaultEvent { at_us: 1, number: 1, name: "restore", phase, detail: "" }];
+            facts.job_rows = before.chain(after).collect();
             whole(&facts).violations.len()
         };
-        assert_eq!(violations(&[(7, 0)], "release"), 0);
-        assert_eq!(violations(&[(7, 0)], "pay"), 1);
-        assert_eq!(violations(&[(7, 1), (8, 0)], "release"), 2);
+        assert_eq!(violations(&["reserve", "release"], &["reserve", "pay", "ship"]), 0);
+        assert_eq!(violations(&["reserve"], &["reserve", "pay", "ship"]), 1);
+        assert_eq!(violations(&["reserve", "pay"], &["pay", "ship"]), 1);
+        assert_eq!(violations(&["reserve", "release"], &["pay", "ship"]), 1);
+        assert_eq!(violations(&["reserve", "pay", "ship"], &["release"]), 1);
     }
 }

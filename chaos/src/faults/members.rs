@@ -1,5 +1,5 @@
 //! Membership changes, leadership transfers, rolling restarts and restores.
-use super::{FaultError, FaultResult, Scenario};
+use super::{FaultError, FaultResult, Scenario, reconcile::reconcile};
 use anyhow::{Context, Result, ensure};
 use rand::RngExt;
 use ringfence_protocol::api::AddMember;
@@ -93,13 +93,14 @@ pub(super) async fn rolling_restart(scenario: &mut Scenario) -> FaultResult {
 }
 
 /// Takes a backup under load, kills all nodes shortly afterwards, and restores a new incarnation on spare
-/// nodes.
+/// nodes, in the steps of `docs/operating/restore.md`.
 pub(super) async fn restore(scenario: &mut Scenario) -> FaultResult {
     let count = scenario.members.len();
     if scenario.spares.len() < count {
         return Err(FaultError::Skipped(format!("a restore requires {count} spare nodes")));
     }
     let backup = scenario.testbed.root_dir().join("backup");
+    let rows_before_backup = scenario.stage.job_target.rows()?.len();
     fs::write(
         &backup,
         scenario.stage.access.operator()?.backup().await.context("failed to take a backup")?.body,
@@ -112,15 +113,20 @@ pub(super) async fn restore(scenario: &mut Scenario) -> FaultResult {
     let first = scenario.spares.pop().context("no spare node remains")?;
     let config = scenario.testbed.node(first)?.config().to_owned();
     let mut command = tokio::process::Command::from(scenario.testbed.ringfence());
-    // The workloads continue at once. The restore at the end of each run checks the freeze.
-    command.args(["cluster", "restore", "--freeze=false"]);
+    command.args(["cluster", "restore"]);
     let restored = command.arg(&backup).arg("--config").arg(config).output().await?;
     ensure_restored(&restored)?;
     scenario.testbed.start_node(first)?;
     scenario.set_members(|members| *members = vec![first]);
-    scenario.stage.access.issue_credential().await?;
     for _ in 1..count {
         add_spare(scenario).await?;
+    }
+    scenario.stage.access.issue_credential().await?;
+
+    // The agents have their new tokens, so only the freeze keeps them from retrying their jobs.
+    scenario.hold(200, 1500).await;
+    if let Err(error) = Box::pin(reconcile(scenario, rows_before_backup)).await {
+        scenario.unexpected(&format!("the procedure after a restore failed: {error:#}"));
     }
     Ok(())
 }

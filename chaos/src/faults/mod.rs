@@ -11,6 +11,7 @@ mod members;
 mod network;
 mod processes;
 mod progress;
+mod reconcile;
 mod replication;
 
 use crate::{

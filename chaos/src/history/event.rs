@@ -64,13 +64,6 @@ pub enum Event {
     },
     /// A ringfence operation in the final state.
     Kept(Intent),
-    /// A job that was in progress when the cluster was restored, so its history may lack writes.
-    JobAcrossRestore {
-        /// The agent that assigned the job.
-        agent: u64,
-        /// The job's number among those of the agent.
-        job: u32,
-    },
     /// A job that has reached its `max_attempts`, just before it is continued.
     JobStopped(StoppedJob),
     /// A row in the target of the jobs, recorded in the order of insertion.
@@ -370,6 +363,8 @@ pub struct StoppedJob {
     pub agent: u64,
     /// The job's number among those of the agent.
     pub job: u32,
+    /// The incarnation of the cluster, starting at 1.
+    pub incarnation: u32,
     /// The number of its attempts so far.
     pub attempts: u64,
     /// Its limit.

@@ -1,7 +1,8 @@
 //! Jobs whose workers crash, pause and undo a step, that stop and are continued, and whose requests are lost or late.
 //!
-//! An agent starts its next job only once the cluster reports the last as finished, so the target's rows alone show
-//! which jobs must be complete. Nobody resolves a step, and each attempt has a new token for the target.
+//! An agent starts its next job only once the cluster reports the last as finished, or an operator has completed it after a
+//! restore, so the target's rows alone show which jobs must be complete. Nobody resolves a step, and each attempt has a new
+//! token for the target.
 use super::{Agent, agent::entry};
 use crate::{
     history::{Event, StoppedJob},
@@ -58,20 +59,13 @@ pub(super) async fn work(mut agent: Agent) {
     let faults = Mutex::new((SmallRng::from_rng(&mut agent.random), None));
     let (link, mut job) = (Arc::new(Link { target: stage.job_target.clone(), faults }), 0);
 
-    let (mut attempts, mut incarnation) = (0, stage.access.incarnation());
-    loop {
-        let result =
-            stage.over.run_until_cancelled(Box::pin(attempt(&mut agent, job, &link, &mut attempts))).await;
-        let current = stage.access.incarnation();
-        if std::mem::replace(&mut incarnation, current) != current {
-            stage.recorder.record(Event::JobAcrossRestore { agent: agent.number(), job });
-        }
-
-        let Some(result) = result else { return };
+    let mut attempts = 0;
+    while let Some(result) =
+        stage.over.run_until_cancelled(Box::pin(attempt(&mut agent, job, &link, &mut attempts))).await
+    {
         match result {
             Ok(()) => (job, attempts) = (job + 1, 0),
-            // A restore can lose a job's history, which then does need a person.
-            Err(error) if attempts >= MAX_ATTEMPTS && incarnation == 1 => {
+            Err(error) if attempts >= MAX_ATTEMPTS => {
                 let what = format!(
                     "job {job} of agent {} does not finish without a person: {error}",
                     agent.number()
@@ -98,6 +92,7 @@ async fn continue_stopped(agent: &Agent, client: &Client, number: u32, name: &st
         agent.stage.recorder.record(Event::JobStopped(StoppedJob {
             agent: agent.number(),
             job: number,
+            incarnation: agent.stage.access.incarnation(),
             attempts: job.attempts.last().map_or(0, |attempt| attempt.number),
             max_attempts: MAX_FAILURES.into(),
             needs_write_set: has_written && !job.is_paused,
@@ -107,14 +102,20 @@ async fn continue_stopped(agent: &Agent, client: &Client, number: u32, name: &st
     Ok(client.continue_job(job.id, Duration::ZERO).await?.body.id)
 }
 
-/// Succeeds if the job has finished, in this attempt or an earlier one.
-async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>, attempts: &mut u32) -> Result<()> {
-    let (client, name) = (agent.stage.access.orchestrator()?, format!("{}/{number}", agent.number()));
-    let mode = if agent.number().is_multiple_of(2) { Mode::Optimistic } else { Mode::Exclusive };
-    let mut request =
-        CreateAssignment::new(name.parse()?, vec![entry(&format!("jobs/{}", agent.number()), mode)]);
+/// Returns the request that assigns one of an agent's jobs.
+pub(crate) fn job_request(agent: u64, number: u32) -> Result<CreateAssignment> {
+    let mode = if agent.is_multiple_of(2) { Mode::Optimistic } else { Mode::Exclusive };
+    let write_set = vec![entry(&format!("jobs/{agent}"), mode)];
+    let mut request = CreateAssignment::new(format!("{agent}/{number}").parse()?, write_set);
     request.expires_in_ms = Some(2000);
     request.max_attempts = Some(MAX_FAILURES);
+    Ok(request)
+}
+
+/// Succeeds if the job has finished, in this attempt or an earlier one, or by an operator's hand.
+async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>, attempts: &mut u32) -> Result<()> {
+    let (client, mut request) = (agent.stage.access.orchestrator()?, job_request(agent.number(), number)?);
+    let name = request.job.to_string();
     let mut assigned = client.assign_job(&request).await;
     // A cluster that is being upgraded rejects the limit.
     if assigned.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::InvalidTransition)) {
@@ -123,6 +124,11 @@ async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>, attempts: &mu
     }
     let id = match assigned {
         Err(error) if error.code() == Some(ErrorCode::AssignmentFinished) => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::JobCanceled => {
+            let written = link.target.actions(agent.number(), number)?;
+            ensure!(written.last().is_some_and(|it| it == "ship"), "the canceled job waits for the operator");
+            return Ok(());
+        }
         Err(error) if error.kind() == ErrorKind::JobPaused => {
             continue_stopped(agent, &client, number, &name).await?
         }

@@ -28,8 +28,9 @@ use crate::{
     job_target::JobTarget,
     target::Target,
 };
-pub(crate) use agent::Agent;
+pub(crate) use agent::{Agent, entry};
 use anyhow::{Context, Result};
+pub(crate) use jobs::job_request;
 use rand::{SeedableRng, rngs::SmallRng};
 use ringfence_client::{LeaseFilter, OperationFilter, PageOf, RunFilter};
 use ringfence_protocol::{
