@@ -17,9 +17,6 @@ EXTENSIBLE = {"WatchEvent", "ErrorCode", "WaitCauseKind"}
 # Reported changes that break no supported client, as {glob pattern: reason}.
 ACCEPTED: dict[str, str] = {
     "* /v1/policies 200 * .require items: enum changed *": "only an admin adds `max_attempts` to a rule",
-    "* /v1/gateway* .checks_objects: removed": "only a gateway of 0.1.9 reads it",
-    "* /v1/gateway* .has_finer_kinds: removed": "only a gateway of 0.1.9 reads it",
-    "* /v1/gateway* .tracks_positions: removed": "only a gateway of 0.1.9 reads it",
 }
 
 

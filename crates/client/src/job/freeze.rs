@@ -1,5 +1,4 @@
-//! The rejections that a freeze causes at a gateway, at the cluster and at a guard that ignores `frozen`. They only
-//! delay a write.
+//! The rejections that a freeze causes at a guard, a gateway and the cluster. They only delay a write.
 use super::held::HeldJob;
 use crate::{Call, hold::FREEZE_POLL, job_error::JobError, verdict::header};
 use bytes::Bytes;
@@ -21,10 +20,6 @@ impl HeldJob {
         }
         let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
 
-        // To a guard that ignores the claim `frozen`, the grant of a frozen lease has expired.
-        if problem["error"] == ErrorCode::GrantExpired.as_str() {
-            return self.taken.is_frozen();
-        }
         // A preset's error has no field, so only a new grant shows whether the lease is frozen.
         let may_be_freeze = header(response, "ringfence-error") == Some(ErrorCode::Forbidden.as_str())
             && (problem["field"] == FIELD || problem["category"].is_null());

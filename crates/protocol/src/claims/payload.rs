@@ -107,7 +107,7 @@ pub struct GrantPayload {
     /// The first segments, or `*` for all, below which `rules` is complete only inside `scopes`, to keep the grant small.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted_rules: Vec<String>,
-    /// The policy rules on deletions, in order, for a grant without `judges_rows`.
+    /// The policy rules on deletions, in order, for the guards that do not know `judges_rows`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deletions: Vec<GrantRule>,
     /// The version of the tenant's policies that the grant reflects, or 0 if it has none.

@@ -350,6 +350,16 @@ pub struct GatewayStatus {
     /// The calls of MCP read tools that an inspection must repeat, in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tool_calls: Vec<String>,
+    /// Always true in a wait. A node cannot recognize an outdated gateway, which without it would miss lost updates.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub checks_objects: bool,
+    /// Always true in a wait. Without it, an outdated gateway would omit the kinds `patch` and `create`, which rules
+    /// match.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub has_finer_kinds: bool,
+    /// Always true in a wait and a read. Without it, an outdated gateway would report no read positions.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub tracks_positions: bool,
     /// The `Ringfence-Read-Position` to send with this attempt, if the write has asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_positions: Option<String>,

@@ -201,6 +201,7 @@ pub(crate) async fn read(
 
     let mut response = write(&call, GatewayRequest::Read(run, read)).await?;
     response.body.run = response.body.read_version.and(Some(run));
+    response.body.tracks_positions = true;
     Ok(response)
 }
 

@@ -86,6 +86,9 @@ pub(crate) async fn wait(
             wait: state.write_wait(run, &request, now.log_ms),
             run: Some(run),
             allow: state.allow_list(&subject).filter(|_| request.operation.is_none()).map(<[_]>::to_vec),
+            checks_objects: true,
+            has_finer_kinds: true,
+            tracks_positions: true,
             ..GatewayStatus::default()
         })
     });

@@ -95,15 +95,12 @@ async def test_asyncio_worker_renews_and_finishes(cluster, tenant):
             await client.take(assignment).acquire()
 
 
-def test_command_joins_the_run_of_its_job_only_if_that_has_a_history(client, run, assignment, monkeypatch):
+def test_command_joins_the_run_of_its_job(client, assignment, monkeypatch):
     def join(token):
         monkeypatch.setenv("RINGFENCE_TOKEN", token)
         with ringfence.Client(client.urls) as own, own.run() as joined:
             return joined.token
 
-    monkeypatch.setenv("RINGFENCE_JOB", "job-1")
-    with pytest.raises(ringfence.AssignmentError, match=r"no history.*`assign_job`"):
-        join(run.token)
     with client.take(assignment) as job:
         token = job.env()["RINGFENCE_TOKEN"]
         assert join(token) == token

@@ -1,5 +1,6 @@
-//! The claim `deletions`, which a guard applies to the resources that a route with a summary deletes.
-//! Only a grant without `judges_rows` has it. With that, a guard [judges every change](super::row_actions) by `rules`.
+//! The claim `deletions`, which a guard of 0.1.9 applies to the resources that a route with a summary deletes.
+//! Later guards [judge every change](super::row_actions) by the claim `rules`. A node cannot recognize an outdated
+//! guard, which without this claim would let each deletion pass.
 use super::{
     grant_rules::grant_forms,
     matching::{DELETE, guarded_actions},

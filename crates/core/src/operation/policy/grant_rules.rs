@@ -176,15 +176,16 @@ impl State {
         write_set: &[WriteSetEntry],
         extent: RuleExtent,
     ) -> RulesOfGrant {
+        let deletions = self.deletion_rules(policies, write_set);
         if self.features().judges_rows() && write_set.iter().any(|entry| entry.mode.may_write()) {
-            return RulesOfGrant::judging_rows(policies, write_set, extent);
+            return RulesOfGrant { deletions, ..RulesOfGrant::judging_rows(policies, write_set, extent) };
         }
 
         let rules = match extent {
             RuleExtent::Complete | RuleExtent::Denials => grant_rules(policies, write_set),
             RuleExtent::Leased => unless_exact(select_rules(policies, write_set, |_| false), write_set),
         };
-        RulesOfGrant { rules, deletions: self.deletion_rules(policies, write_set), ..RulesOfGrant::default() }
+        RulesOfGrant { rules, deletions, ..RulesOfGrant::default() }
     }
 
     /// Whether the tenant's current policies require approval of a write.

@@ -180,7 +180,7 @@ record_layout!(with_json GatewayStatus {
         7 => is_conflict_final since 18,
         8 => drafted_resources since 18,
     }
-    omitted { run, warning, session, own_commits, lookup_grant }
+    omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits, lookup_grant }
 });
 
 #[cfg(feature = "json")]

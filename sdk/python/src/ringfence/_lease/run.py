@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING
 
 from .._common.types import Json, present
 from .._keys.write_keys import WriteKeys
-from .._transport.config import variable
 from .._transport.runs import extend_run
 from .._transport.session import Call, Session, new_key
-from ..errors import AssignmentError, Gone, InvalidRequest
+from ..errors import Gone, InvalidRequest
 from .evidence import Writes
 from .keeper import Keeper
 from .lifetime import Lifetime
@@ -27,19 +26,6 @@ def run_of(token: str | None) -> str | None:
         return str(json.loads(base64.urlsafe_b64decode(payload + "=="))["sub"])
     except (ValueError, KeyError, TypeError):
         return None
-
-
-async def _check_has_history(session: Session, run: str) -> None:
-    """Reject the run of a non-strict assignment, whose retry would repeat its writes under new keys."""
-    if session.token != variable("TOKEN") or not (job := variable("JOB")) or variable("HISTORY_FILE"):
-        return
-    # A job's command can lack the file too, as in a container, so the run's labels decide.
-    if "strict_attempt" not in (await session.get(f"/v1/runs/{run}"))["labels"]:
-        raise AssignmentError(
-            f"RINGFENCE_JOB names {job!r}, which has no history; finish it with an SDK that has not been "
-            "upgraded, or check its writes and use `assign_job` with a new name",
-            code="invalid_transition",
-        )
 
 
 class RunState:
@@ -77,7 +63,6 @@ class RunState:
         if joined := run_of(session.token):
             if self._request.keys() & {"allow", "authority"}:
                 raise InvalidRequest("a run credential cannot restrict its run; use an orchestrator token")
-            await _check_has_history(session, joined)
             self.id, session = joined, session.with_token(session.token)
         else:
             created = await session.send(Call("POST", "/v1/runs", self._request, self._key))
