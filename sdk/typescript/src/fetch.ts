@@ -33,7 +33,7 @@ import {
 } from "./request/prepare.js";
 import { readsOf, type WritePositions, WriteReads } from "./request/reads.js";
 import { fetchEachHop } from "./request/redirects.js";
-import { type Adapter, send } from "./request/send.js";
+import { type Adapter, send, withBody } from "./request/send.js";
 import { refuseOtherWrite, tries } from "./request/tries.js";
 import { isWaitable } from "./request/verdict.js";
 import type { Rereader, RunWriter } from "./request/writers.js";
@@ -107,9 +107,10 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "
  * overlap. Neither does it if a helper awaits something else before it sends a request, or if a task saves twice
  * what it has read in an earlier step. Use `retryOnConflict` there, or give each task its own `rereads`.
  *
- * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
- * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
- * the equal write throws `InvalidRequest` unsent. Send it with that error's `key` to retry, or with a new key.
+ * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost, is cut off in its first MiB
+ * or is a server error, an equal write that comes next is its retry and has the same key. After another write or under
+ * another lease of the run, the equal write throws `InvalidRequest` unsent. Send it with that error's `key` to retry, or
+ * with a new key.
  * JSON-RPC calls are compared without their `id` and `_meta`.
  * With an attempt, every call has the attempt's key, so make one write in each run-once function.
  *
@@ -158,7 +159,7 @@ export function guardFetch(
       positions?.prepare(request);
       const exchange = () =>
         send(fetch, request, attempt?.rejections, positions, isLease(lease) ? lease : undefined);
-      if (!current) return exchange();
+      if (!current) return runningStep(lease.run) ? exchange() : withBody(request, await exchange());
       return current.exchange(request, () => {
         request.init.headers.set("Ringfence-Grant", lease.grant);
         return exchange();
@@ -301,6 +302,9 @@ export function gatewayFetch(source: Run | Lease | Fetch, options: GatewayOption
         worker.lease.checkHeld();
         response = await exchange();
       }
+      // A step records its write, and a try resends it.
+      if (!current && !runningStep(run) && isWrite(request.url, request.init))
+        await withBody(request, response);
       observers.getStore()?.onResponse(request.init.method, request.url, response, true);
       return response;
     },

@@ -11,6 +11,8 @@ const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNE
 /** A renewal that is already in progress can bring another outdated grant. */
 const MAX_RENEWALS = 3;
 export const MAX_GRANT_PAUSE_MS = 10_000;
+/** A gateway can stream gigabytes, which must not pile up in memory. */
+const MAX_AWAITED_BYTES = 1 << 20;
 
 /** The settings of one `guardFetch` or `gatewayFetch`. */
 export interface Adapter {
@@ -68,17 +70,48 @@ export async function send(
     }
     return response;
   } catch (cause) {
-    const key = keyOf(request);
-    // The message of `fetch` itself is only "fetch failed".
-    const reasons = isError(cause) && cause.cause ? [cause, cause.cause] : [cause];
-    const what = `${labelOf(request)} (${reasons.map(messageOf).join(": ")})`;
-    const advice = key ? "retry with the same Idempotency-Key" : "check the upstream before you retry";
-    const error = new OutcomeUnknown(`the outcome of ${what} is unknown; ${advice}`, { key, cause });
+    const error = outcomeUnknown(request, cause);
 
     // A caller's own function or dispatcher may have retried, and then reports only its last failure.
     const isSingleSend = fetch === globalThis.fetch && !init.dispatcher;
-    throw isSingleSend && hasCode(reasons[1], ...CONNECT_ERRORS) ? flagUnsent(error) : error;
+    throw isSingleSend && isError(cause) && hasCode(cause.cause, ...CONNECT_ERRORS)
+      ? flagUnsent(error)
+      : error;
   }
+}
+
+/**
+ * Waits for the body of a write's success, and throws `OutcomeUnknown` if it is cut off. A caller that failed to read it
+ * would retry, and by then the write's key would be gone.
+ */
+export async function withBody(request: Prepared, response: Response): Promise<Response> {
+  const { ok, headers } = response;
+  const isRecorded = headers.has("Ringfence-Outcome") || headers.has("Ringfence-Operation");
+  // An event stream can wait for its caller.
+  if (!ok || !isRecorded || headers.get("Content-Type")?.includes("text/event-stream")) return response;
+
+  const reader = (response.clone().body as ReadableStream<Uint8Array> | null)?.getReader();
+  try {
+    for (let bytes = 0; reader && bytes < MAX_AWAITED_BYTES;) {
+      const { done, value } = await reader.read();
+      if (done) return response;
+      bytes += value.length;
+    }
+  } catch (cause) {
+    throw outcomeUnknown(request, cause);
+  }
+  // This settles only once the caller's branch of the body has ended too.
+  reader?.cancel().catch(() => {});
+  return response;
+}
+
+function outcomeUnknown(request: Prepared, cause: unknown): OutcomeUnknown {
+  const key = keyOf(request);
+  // The message of `fetch` itself is only "fetch failed".
+  const reasons = isError(cause) && cause.cause ? [cause, cause.cause] : [cause];
+  const what = `${labelOf(request)} (${reasons.map(messageOf).join(": ")})`;
+  const advice = key ? "retry with the same Idempotency-Key" : "check the upstream before you retry";
+  return new OutcomeUnknown(`the outcome of ${what} is unknown; ${advice}`, { key, cause });
 }
 
 /**

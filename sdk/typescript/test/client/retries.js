@@ -27,7 +27,7 @@ async function target(t, ...script) {
     serve((_, response) => {
       const step = script.shift() ?? 200;
       if (step === "lose") response.destroy();
-      else if (typeof step === "function") step();
+      else if (typeof step === "function") step(response);
       else response.writeHead(...[step].flat()).end();
     }),
   );
@@ -63,6 +63,36 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
     await send({ method: "POST", body, headers: { "X-Retry-Count": "1" } });
     assert.deepEqual(keys(), [1, 1]);
   });
+
+  for (const header of ["Ringfence-Outcome", "Ringfence-Operation"])
+    it(`keeps its key if the body of a success with ${header} is cut off`, async (t) => {
+      const cut = (response) =>
+        response.writeHead(200, { [header]: "x" }).write("{", () => response.destroy());
+      const { lease, url, keys } = await target(t, cut);
+      const fetch = header === "Ringfence-Outcome" ? guardFetch(lease) : gatewayFetch(lease, { url });
+      const pay = async () => (await fetch(url, json("POST", 5))).text();
+      await assert.rejects(pay(), lost);
+      await pay();
+      await pay();
+      assert.deepEqual(keys(), [1, 1, 2]);
+    });
+
+  for (const [type, bytes] of [
+    ["text/event-stream", 1],
+    ["application/zip", 2 << 20],
+  ])
+    it(`returns a gateway's long ${type} before it has ended`, async (t) => {
+      const begun = Promise.withResolvers();
+      const { lease, url } = await target(t, (response) => {
+        response
+          .writeHead(200, { "Ringfence-Operation": "op_1", "Content-Type": type })
+          .write(Buffer.alloc(bytes));
+        begun.resolve(response);
+      });
+      const response = await gatewayFetch(lease, { url })(url, json("POST", 5));
+      (await begun.promise).end("!");
+      assert.equal((await response.bytes()).length, bytes + 1);
+    });
 
   it("does not pass its key to another write or a preview, and keeps it if they have no effect", async (t) => {
     const { send, keys } = await target(t, "lose", 400, 404, 412);
