@@ -80,7 +80,7 @@ fn merge_event(own: &mut AuditRecord, event: &Event) {
     // These two are in every lease cycle, so only the fields that are merged are built.
     let caused = if let Event::Granted { run, .. } | Event::Ended { run, .. } = event {
         // A lease that was granted immediately was never waiting.
-        let from_state = matches!(event, Event::Ended { .. }).then(|| "held".to_owned());
+        let from_state = matches!(event, Event::Ended { .. }).then(|| "held".into());
         let mut caused = AuditRecord { run: Some(*run), from_state, ..blank(own.at, Stage::Completed, "") };
         set_resources(&mut caused, event.write_set());
         caused
@@ -117,7 +117,11 @@ fn lease_details(event: &Event, level: u32) -> Option<Box<LeaseDetails>> {
 
 /// Builds the record for a side effect of an entry.
 fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
-    let lease = |name, lease: &LeaseId, run: &RunId, fence: Option<Fence>, states: (&str, &str)| {
+    let lease = |name,
+                 lease: &LeaseId,
+                 run: &RunId,
+                 fence: Option<Fence>,
+                 states: (&'static str, &'static str)| {
         let record = blank(at, Stage::Completed, name);
         let mut record =
             AuditRecord { lease: Some(*lease), run: Some(*run), fence, ..with_transition(record, states) };
@@ -171,9 +175,9 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
     record
 }
 
-fn with_transition(record: AuditRecord, (from, to): (&str, &str)) -> AuditRecord {
-    let from_state = Some(from.to_owned()).filter(|from| !from.is_empty());
-    AuditRecord { from_state, to_state: Some(to.to_owned()), ..record }
+fn with_transition(record: AuditRecord, (from, to): (&'static str, &'static str)) -> AuditRecord {
+    let from_state = (!from.is_empty()).then(|| from.into());
+    AuditRecord { from_state, to_state: Some(to.into()), ..record }
 }
 
 const fn wait_end_name(why: WaitEnd) -> &'static str {

@@ -26,7 +26,7 @@ pub(super) fn record(
     cipher: &RecordCipher,
     who: Option<&Identity>,
 ) -> AuditRecord {
-    let post = |event, route| http_record(at, event, "POST", route);
+    let post = |event, route: &'static str| http_record(at, event, "POST", route);
     let of_claim = |run: RunId, claim: GatewayClaim, fingerprint: Fingerprint, base| AuditRecord {
         run: Some(run),
         resource: Some(claim.resource.scope()),
@@ -50,7 +50,7 @@ pub(super) fn record(
             let base = AuditRecord {
                 operation: write.operation,
                 reason: reason_text(write.withdrawal),
-                ..http_record(at, event, method, route)
+                ..http_record(at, event, method.to_owned(), route.to_owned())
             };
             of_claim(run, write.claim, ids.fingerprint, base)
         }
@@ -97,7 +97,7 @@ fn read_record(at: Timestamp, run: RunId, read: &GatewayRead) -> AuditRecord {
     AuditRecord {
         run: Some(run),
         resource: read.resource.as_ref().map(ResourceId::scope),
-        ..http_record(at, "gateway.read", method, route)
+        ..http_record(at, "gateway.read", method.to_owned(), route.to_owned())
     }
 }
 
@@ -147,7 +147,7 @@ impl WriteStep {
         let creation = self.created.filter(|_| is_decided).map(|operation| AuditRecord {
             stage: Stage::Accepted,
             operation: Some(operation),
-            to_state: Some("queued".to_owned()),
+            to_state: Some("queued".into()),
             lease: None,
             fence: None,
             status: None,

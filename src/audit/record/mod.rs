@@ -29,7 +29,7 @@ use ringfence_protocol::{
     api::ChangeOrigin,
     refusal::{OperationRefusal, WriteCause},
 };
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 /// An applied log entry and its results, queued for the journal.
 #[derive(Debug)]
@@ -266,7 +266,7 @@ fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Op
         && !matches!(write.cause, WriteCause::NeverRead(..))
         && write.cause.unseen_change().is_some_and(|change| change.origin == ChangeOrigin::Outside)
     {
-        record.from_state = Some("changed_outside".to_owned());
+        record.from_state = Some("changed_outside".into());
     }
     record.reason = upgrade::rejection_sentence(&refusal, level);
     record.reason.is_none().then(|| Cause::of(refusal))
@@ -380,7 +380,7 @@ fn retention_record(at: Timestamp, came: &AuditOutcome, days: impl std::fmt::Dis
 
 fn cluster_record(at: Timestamp, event: &str, came: &AuditOutcome, to_state: Option<String>) -> AuditRecord {
     let stage = if matches!(came, AuditOutcome::Refused(..)) { Stage::Rejected } else { Stage::Accepted };
-    AuditRecord { to_state, ..blank(at, stage, event) }
+    AuditRecord { to_state: to_state.map(Cow::Owned), ..blank(at, stage, event) }
 }
 
 /// Builds the record for a membership change, which only the operator can make.
@@ -407,7 +407,7 @@ fn set_caller(record: &mut AuditRecord, who: Option<Identity>, actor: Actor) {
 /// Builds the record for a request that this kind of credential is never permitted to make.
 fn denial_record(at: Timestamp, denial: Denial, who: Option<Identity>) -> AuditRecord {
     let Denial { actor, method, route, request_id, .. } = denial;
-    let mut record = http_record(at, "request.denied", &method, &route);
+    let mut record = http_record(at, "request.denied", method, route);
     (record.stage, record.request_id) = (Stage::Rejected, Some(request_id));
     let forbidden = ErrorCode::Forbidden;
     (record.status, record.error) = (Some(forbidden.status()), Some(forbidden.as_str().to_owned()));
@@ -434,7 +434,7 @@ fn set_outcome(record: &mut AuditRecord, came: AuditOutcome) {
             record.fence = made.fence.or(record.fence);
             record.operation = made.operation.or(record.operation);
             record.approval = made.approval.or(record.approval);
-            record.to_state = made.state.map(str::to_owned).or(record.to_state.take());
+            record.to_state = made.state.map(Cow::Borrowed).or(record.to_state.take());
             record.resulting_etag = record.resulting_etag.take().or(made.version.and_then(version_etag));
         }
         AuditOutcome::Refused(refusal, operation) => {
@@ -467,8 +467,13 @@ fn set_scopes(record: &mut AuditRecord, scopes: Vec<Scope>) {
     }
 }
 
-fn http_record(at: Timestamp, event: &str, method: &str, route: &str) -> AuditRecord {
-    let (method, route) = (Some(method.to_owned()), Some(route.to_owned()));
+fn http_record(
+    at: Timestamp,
+    event: &str,
+    method: impl Into<Cow<'static, str>>,
+    route: impl Into<Cow<'static, str>>,
+) -> AuditRecord {
+    let (method, route) = (Some(method.into()), Some(route.into()));
     AuditRecord { method, route, ..blank(at, Stage::Accepted, event) }
 }
 
@@ -595,8 +600,8 @@ fn request_record(
     cipher: &RecordCipher,
     who: Option<&Identity>,
 ) -> AuditRecord {
-    let asked = |event, method: &str, route: &str| http_record(at, event, method, route);
-    let post = |event, route: &str| asked(event, "POST", route);
+    let asked = |event, method: &'static str, route: &'static str| http_record(at, event, method, route);
+    let post = |event, route: &'static str| asked(event, "POST", route);
     match operation {
         RequestKind::CreateRun { id, .. } => AuditRecord { run: Some(id), ..post("run.create", "/v1/runs") },
         RequestKind::EndRun { run, revoke, reason } => {
@@ -679,16 +684,16 @@ fn receipt_record(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
 
     let mut record = AuditRecord {
         request_id: reason_text(receipt.request_id),
-        method: reason_text(receipt.method),
-        route: reason_text(receipt.route),
+        method: reason_text(receipt.method).map(Cow::Owned),
+        route: reason_text(receipt.route).map(Cow::Owned),
         action: receipt.action,
         run: receipt.run,
         lease: receipt.lease,
         fence: receipt.fence,
         operation: receipt.operation,
         fingerprint: reason_text(receipt.fingerprint),
-        from_state: receipt.from_state.map(|state| state.as_str().to_owned()),
-        to_state: receipt.to_state.map(|state| state.as_str().to_owned()),
+        from_state: receipt.from_state.map(|state| state.as_str().into()),
+        to_state: receipt.to_state.map(|state| state.as_str().into()),
         status: receipt.status,
         error: reason_text(receipt.error),
         precondition: receipt.precondition,

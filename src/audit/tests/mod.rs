@@ -483,7 +483,7 @@ fn cluster_changes_are_recorded_with_their_principal() {
     let mut reported = Vec::new();
     decrypt(export(&journal).as_bytes(), &key(), |record| {
         let who = record.principal.as_ref().map(ToString::to_string);
-        reported.push((record.event.clone(), record.to_state.clone().unwrap_or_default(), who));
+        reported.push((record.event.clone(), record.to_state.clone().unwrap_or_default().into_owned(), who));
         Ok(())
     })
     .unwrap();

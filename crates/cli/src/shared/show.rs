@@ -96,7 +96,7 @@ pub(crate) fn table<T: Rows>(body: &T) -> String {
     text
 }
 
-pub(crate) fn optional<T: ToString>(value: Option<&T>) -> String {
+pub(crate) fn optional<T: ToString + ?Sized>(value: Option<&T>) -> String {
     value.map_or_else(|| "-".to_owned(), ToString::to_string)
 }
 

@@ -5,7 +5,7 @@ use crate::{
     Scope, Tenant, Timestamp, TokenId,
     id::{ClusterId, Incarnation},
 };
-use alloc::{boxed::Box, string::String, vec::Vec};
+use alloc::{borrow::Cow, boxed::Box, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// Stage of a request when it was recorded. Replays are distinguished from new effects.
@@ -72,9 +72,9 @@ pub struct AuditRecord {
     /// Request ID, as logged by the node.
     pub request_id: Option<String>,
     /// The method of the request.
-    pub method: Option<String>,
+    pub method: Option<Cow<'static, str>>,
     /// The route of the request.
-    pub route: Option<String>,
+    pub route: Option<Cow<'static, str>>,
     /// The affected resource or scope, or the first of several.
     pub resource: Option<Scope>,
     /// All affected resources or scopes, if there are several.
@@ -90,9 +90,9 @@ pub struct AuditRecord {
     /// SHA-256 of the method, path and validated command that the key is bound to.
     pub fingerprint: Option<String>,
     /// The state before.
-    pub from_state: Option<String>,
+    pub from_state: Option<Cow<'static, str>>,
     /// The state after.
-    pub to_state: Option<String>,
+    pub to_state: Option<Cow<'static, str>>,
     /// HTTP status of the response.
     pub status: Option<u16>,
     /// Error code, if the request was rejected.

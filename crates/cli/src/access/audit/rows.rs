@@ -18,7 +18,7 @@ pub(super) fn row(record: &AuditRecord) -> Vec<String> {
         optional(record.resource.as_ref()),
         optional(record.lease.as_ref()),
         optional(record.fence.as_ref()),
-        optional(record.error.as_ref().or(record.to_state.as_ref())),
+        optional(record.error.as_deref().or(record.to_state.as_deref())),
         optional(record.job.as_ref()),
         optional(changes::of_record(record).as_ref()),
     ]
