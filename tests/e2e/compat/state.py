@@ -13,6 +13,7 @@ VOLATILE = {"expires_in_ms", "expires_at", "waited_ms", "grant", "statement"}
 # The state has the cause, from which the API words this `detail` or `reason` for each response.
 REWORDED = {
     "another copy may still land,": "the upstream may still apply it,",
+    "writing from a copy without": "writing from a read without",
     "before writing it": "before writing it, and decide again",
     " again and redo the change": " again and decide again",
 }
@@ -68,7 +69,9 @@ def assert_preserved(old: Any, new: Any, at: str = "") -> None:
         start = old.partition(CUT_ADVICE[0])[0] + CUT_ADVICE[1]
         assert new == old or new.startswith(start), f"{at} was {old!r} and is {new!r}"
     elif at.endswith(("/detail", "/reason")) and isinstance(old, str):
-        wordings = [old, *(old.replace(*pair) for pair in REWORDED.items())]
+        wordings = {old}
+        for pair in REWORDED.items():
+            wordings |= {each.replace(*pair) for each in wordings}
         assert new in wordings, f"{at} was {old!r} and is {new!r}"
     elif at.endswith("/$gateway/request"):
         assert new in (old, old.replace(*NOW_HIDDEN)), f"{at} was {old!r} and is {new!r}"
