@@ -53,12 +53,20 @@ async def test_leases_and_jobs_share_a_poll_and_are_served_in_order(client, tena
         async with own.take(await own.assign_job(name, SCOPE, wait=10**9)) as taken:
             return taken.fence
 
+    def queue_and_poll(count):
+        """The cluster lists a request before its task has got the response, which needs the event loop."""
+        queued = queue(client, count)
+        wait_until(
+            "it is polled", lambda: any(queued[-1] in each.json()["leases"] for each in relay.to(POLL))
+        )
+        return queued
+
     async with ringfence.AsyncClient(relay.url, tenant.orchestrator.token) as own:
         with run.lease(SCOPE):
             tasks = []
             for number, hold in enumerate([lease, job] * 6):
                 tasks.append(asyncio.create_task(hold(own, f"job-{number}")))
-                queued = await asyncio.to_thread(queue, client, number + 1)
+                queued = await asyncio.to_thread(queue_and_poll, number + 1)
             # This blocks the event loop.
             wait_until("the polls merge", lambda: relay.to(POLL)[-1].json()["leases"] == queued)
         fences = await asyncio.gather(*tasks)
