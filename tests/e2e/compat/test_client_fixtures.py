@@ -12,7 +12,7 @@ from harness import REPOSITORY, Api, wait_until
 from . import client_frames
 from .clock import SOON_AFTER_S
 from .dumps import as_left_by, restore_dump
-from .releases import PREVIOUS, matrix_since, only
+from .releases import PREVIOUS, RELEASES, matrix_since, only
 from .sdks import SDKS, run_worker
 from .state import assert_preserved, stable
 from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
@@ -31,6 +31,7 @@ def unexpired(cluster, token, now=None):
     return jwt.encode(claims, key, "EdDSA", jwt.get_unverified_header(token))
 
 
+@pytest.mark.matrix_except(f"{RELEASES[0]}-*", "0.1.4-sqlite", "0.1.7-postgres", f"{PREVIOUS}-*")
 @pytest.mark.parametrize("store", TARGETS)
 def test_a_guard_keeps_its_fences_and_keys(
     store, cluster, expected, make_service, postgres, tmp_path, release

@@ -102,6 +102,7 @@ def import_result(cluster, token, store, slot, command, body):
     assert run_import(cluster, token, store) == {slot: "succeeded"}
 
 
+@pytest.mark.matrix
 @only(LAST_WITH_STORES)
 def test_slot_whose_result_is_too_large_for_the_cluster_does_not_run_again(cluster, token, tmp_path):
     command = fingerprint("", "app/large", "export", {"day": 7})
@@ -117,6 +118,7 @@ def test_slot_whose_result_is_too_large_for_the_cluster_does_not_run_again(clust
             export(7)
 
 
+@pytest.mark.matrix
 @only(LAST_WITH_STORES)
 def test_slot_with_an_enum_is_found_under_the_name_that_its_store_had(cluster, token, tmp_path):
     command = fingerprint("", "app/enum", "refund", {"order": 7, "reason": "late"})

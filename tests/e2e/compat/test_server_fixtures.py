@@ -210,6 +210,7 @@ def test_a_redacted_audit_export_verifies_and_decrypts(binaries, tmp_path, relea
     assert "redactions" in json.loads((tmp_path / "export.jsonl").read_text().splitlines()[-1])
 
 
+@pytest.mark.matrix_except(f"{RELEASES[0]}-backup", f"{PREVIOUS}-*")
 @pytest.mark.parametrize(
     ("release", "source"),
     [

@@ -101,6 +101,7 @@ def test_the_service_does_not_start_without_a_token(binaries, env, tmp_path, cle
     assert "no target token" in service.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("database")
 def test_a_refund_is_paid_once_despite_an_approval_a_lost_response_and_a_hung_worker(
     assert_output, env, tmp_path

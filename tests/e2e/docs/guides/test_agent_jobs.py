@@ -43,6 +43,7 @@ def prices(guide):
     return lambda: guide.sql("SELECT cents FROM products ORDER BY id").split()
 
 
+@pytest.mark.matrix
 @runs("with_approval.py", "tools.py", "scripted.py")
 def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices):
     admin = guide.cluster.role("admin")
@@ -154,6 +155,7 @@ def test_the_next_message_of_a_chat_continues_its_paused_job(guide, prices, chat
     assert "text" not in send(guide, chat, "Thanks.")
 
 
+@pytest.mark.matrix
 @runs("chat.ts", "scripted-model.ts")
 def test_a_chat_learns_of_the_write_in_a_lost_reply(guide, prices, chat):
     guide.cluster.approve()

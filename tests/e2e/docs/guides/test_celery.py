@@ -1,10 +1,13 @@
 """The programs in docs/guides/celery.md."""
 
+import pytest
+
 from jobs.queues.servers import redis_server
 
 from . import runs
 
 
+@pytest.mark.matrix
 @runs("tasks.py", "submit.py")
 def test_celery(guide, tmp_path):
     guide.example("groups")

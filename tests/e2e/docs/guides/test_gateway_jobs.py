@@ -18,6 +18,7 @@ def local_cluster(project, binaries):
         yield cluster
 
 
+@pytest.mark.matrix
 @runs("announce.py")
 def test_the_job_needs_only_the_sample_store(guide):
     guide.run("announce.py", command=blocks("guides/gateway-jobs.md", "sh")[0])

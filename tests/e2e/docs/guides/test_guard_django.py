@@ -48,6 +48,7 @@ def test_collide_finds_the_service_safe(guide, urls):
     guide.unchecked.clear()
 
 
+@pytest.mark.long
 @runs(*MODULES, "asgi.py", "add_tea.py")
 def test_notes_service(guide):
     serve = set_up(guide)

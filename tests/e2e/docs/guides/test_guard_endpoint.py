@@ -1,5 +1,7 @@
 """The programs in docs/guides/guard-endpoint.md."""
 
+import pytest
+
 from harness import wait_until
 from harness.api import HTTP
 
@@ -32,6 +34,7 @@ def test_a_graphql_endpoint(guide):
     assert response.headers["Ringfence-Resource"] == "note/2"
 
 
+@pytest.mark.matrix
 @runs("notes.ts", "mcp-app.ts")
 def test_an_mcp_endpoint(guide):
     def call(name, **arguments):
@@ -42,6 +45,7 @@ def test_an_mcp_endpoint(guide):
     assert_edits_after_a_read(guide, "/mcp", call("get_note", id="1"), call("edit_note", id="1", text="tea"))
 
 
+@pytest.mark.matrix
 @runs("notes_server.py", "notes_app.py")
 def test_an_mcp_endpoint_in_python(guide):
     def call(name, **arguments):

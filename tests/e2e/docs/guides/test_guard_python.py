@@ -89,6 +89,7 @@ def test_a_single_route(guide):
     guide.run("discount.py")
 
 
+@pytest.mark.matrix
 @runs("env.py", "shop.py", "shop_app.py")
 def test_alembic_protects_a_table_with_a_transaction_per_migration(guide):
     guide.replace("target_metadata=", "transaction_per_migration=True, target_metadata=")
@@ -97,6 +98,7 @@ def test_alembic_protects_a_table_with_a_transaction_per_migration(guide):
     assert guide.sql("SELECT template FROM ringfence.protected_tables") == "shop/products/{id}"
 
 
+@pytest.mark.matrix
 @runs("create_tables.py", "shop.py", "shop_app.py", "discount.py")
 def test_the_discount_loses_no_edit(guide):
     guide.run("create_tables.py", output="")

@@ -74,6 +74,7 @@ def test_local_grants_need_no_cluster(guide):
     guide.run("app-test.ts", command="node --test --test-reporter=dot app-test.js", output=".\n")
 
 
+@pytest.mark.matrix
 @runs("migration.ts", "setup.ts", "handlers.ts", "app.ts", "add-tea.ts")
 def test_the_retry_loop_loses_no_edit(guide):
     guide.run("migration.ts", output="")

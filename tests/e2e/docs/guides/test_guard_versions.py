@@ -20,6 +20,7 @@ def edit_twice(guide, id):
     assert guide.sql("SELECT id, version, text FROM notes") == f"{id}|2|tea"
 
 
+@pytest.mark.matrix
 @runs("models.py", "fastapi_app.py")
 def test_fastapi(guide):
     guide.serve("fastapi_app.py", "uvicorn fastapi_app:app --port 8080")
@@ -83,6 +84,7 @@ def create_and_update(guide):
     assert route["path"] == "/notes/{id}"
 
 
+@pytest.mark.matrix
 @runs("db.ts", "notes.ts", "express-app.ts")
 def test_express(guide):
     guide.serve("express-app.ts")

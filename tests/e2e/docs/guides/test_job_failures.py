@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from ..pages import blocks
 from . import runs
 from .test_jobs import serve_shop
@@ -14,6 +16,7 @@ python ship.py "$(ringfence job continue ship-13)"
 """
 
 
+@pytest.mark.matrix
 @runs("fallback.py", "undo.py", "redraft.py", "ship.py")
 def test_each_remedy(guide):
     undo, redo = blocks(PAGE, "sh")

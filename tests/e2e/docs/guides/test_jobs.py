@@ -1,5 +1,7 @@
 """The programs in docs/guides/jobs.md."""
 
+import pytest
+
 from harness import REPOSITORY
 
 from ..pages import blocks
@@ -35,6 +37,7 @@ def test_worker_has_at_most_15_lines(page_programs):
     assert len(page_programs["worker.py"].code.splitlines()) <= 15
 
 
+@pytest.mark.matrix
 @runs("shop.py", "worker.py", "reword.py", "review.py")
 def test_retries_and_a_pause(guide):
     _first_job, _setup, worker = blocks(PAGE, "sh")

@@ -1,5 +1,7 @@
 """The programs in docs/guides/summaries.md."""
 
+import pytest
+
 from ..pages import blocks
 from . import runs
 from .test_guard_python import wait_for_guard
@@ -7,6 +9,7 @@ from .test_guard_python import wait_for_guard
 PAGE = "guides/summaries.md"
 
 
+@pytest.mark.matrix
 @runs("catalog.py", "catalog_app.py", "discontinue.py")
 def test_an_approver_sees_a_cascade_before_it_happens(guide):
     start, rule, ask, approve = blocks(PAGE, "sh")

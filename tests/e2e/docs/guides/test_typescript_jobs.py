@@ -11,6 +11,7 @@ from jobs.queues.servers import redis_server
 from . import runs
 
 
+@pytest.mark.matrix
 @runs("assign.ts", "resume.ts")
 def test_each_write_takes_effect_once(guide):
     guide.example("groups")
