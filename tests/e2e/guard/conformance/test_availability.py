@@ -60,7 +60,7 @@ def test_slow_write_delays_only_its_own_resource(deployment):
     assert outcome(deployment.put(slow, note)) == "409 stale_fence"
 
 
-@each_language(PYTHON)
+@each_language(RUST, further=pytest.mark.long)
 def test_revocations_continue_after_a_failover_leaves_connections_silent(deployment):
     database, process, lease = deployment.database, deployment.service.process, deployment.acquire("a")
     former, replica = database.primary, database.lagging_replica()
@@ -158,7 +158,7 @@ def test_writes_get_503_until_the_database_has_a_primary(deployment):
     assert deployment.charges() == []
 
 
-@each_language(PYTHON, "python/fastapi_psycopg")
+@each_language(TYPESCRIPT, "python/fastapi_psycopg", further=pytest.mark.long)
 def test_service_works_behind_pgbouncer_in_transaction_mode(deployment, cleanup):
     deployment.service.process.kill()
     deployment.add_service(cleanup.enter_context(pgbouncer(deployment.database.dsn)))

@@ -92,6 +92,9 @@ def test_gate_fails_if_an_outside_edit_keeps_the_version(collide, dsn):
     code, output = collide("--gate", outside_edit=edit_of(dsn, "label"))
     assert (code, "1 unsafe" in output) == (1, True), output
 
+
+@pytest.mark.matrix
+def test_gate_takes_an_id_from_a_header_and_reports_a_missing_one(collide):
     code, output = collide("--gate", server_id={"from": "Location", "resource": "notes/new"})
     assert (code, "not tested: an edit by a writer without a grant" in output) == (0, True), output
 

@@ -61,6 +61,7 @@ def test_an_older_node_gets_each_receipt_and_a_failure_loses_none(postgres, dsn,
     assert postgres.sql(dsn, OUTBOX) == f"2|{INVALID}"
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("link")
 def test_receipts_are_delivered_through_a_connection_that_leaves_json_as_text(dsn):
     """Django's connections do."""
@@ -94,6 +95,7 @@ def test_slow_receipt_holds_no_transaction_and_is_sent_once(target, postgres, ds
     assert len(sent) == 2
 
 
+@pytest.mark.matrix
 def test_receipt_is_delivered_although_the_application_commits_late(target, postgres, dsn, run, name):
     request = request_for(name, CREATE | {"Ringfence-Grant": run.acquire(f"item/{name}")["grant"]})
     with Guard(dsn, target) as guard, psycopg.connect(dsn) as db:

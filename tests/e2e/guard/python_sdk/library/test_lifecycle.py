@@ -50,6 +50,7 @@ def test_concurrent_migrations_give_the_schema_of_the_rust_guard(postgres, dsn, 
         migrate(dsn)
 
 
+@pytest.mark.matrix
 def test_schema_owner_can_migrate_a_published_database(postgres, dsn, name):
     postgres.sql(dsn, f"CREATE ROLE r{name} LOGIN; CREATE SCHEMA ringfence AUTHORIZATION r{name}")
     postgres.sql(dsn, "CREATE PUBLICATION everything FOR ALL TABLES")

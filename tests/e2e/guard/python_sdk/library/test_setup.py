@@ -119,6 +119,7 @@ def test_first_write_to_another_database_is_refused(shared_dsn, dsn, name):
                 guard.execute(db, ROUTE, request_for(name), create)
 
 
+@pytest.mark.matrix
 def test_sql_ascii_is_named_as_the_cause(postgres, shared_dsn):
     postgres.sql(shared_dsn, "CREATE DATABASE no_encoding ENCODING SQL_ASCII LOCALE 'C' TEMPLATE template0")
     dsn = f"{shared_dsn} dbname=no_encoding"

@@ -51,7 +51,7 @@ def write(guard, db, note):
     return write
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("async session")
 async def test_an_unlock_takes_effect_at_the_real_commit(write, note):
     for steps in (
         [LOCK, UPDATE, UNLOCK],
@@ -68,7 +68,7 @@ async def test_an_unlock_takes_effect_at_the_real_commit(write, note):
         assert is_free(note)
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("async session")
 async def test_a_write_that_the_guard_stops_leaves_no_lock(write, note, make_note):
     async def script(run):
         await run(LOCK)
@@ -82,7 +82,7 @@ async def test_a_write_that_the_guard_stops_leaves_no_lock(write, note, make_not
     wait_until("the lock is free", lambda: is_free(note))
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("psycopg")
 async def test_a_handler_that_recovers_before_its_unlock_keeps_its_connection(write, note):
     async def script(run):
         await run(LOCK)
@@ -109,7 +109,7 @@ def test_an_unlock_after_a_forbidden_rollback_leaves_no_lock(note, shared_dsn):
         wait_until("the lock is free", lambda: is_free(note))
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("psycopg")
 async def test_an_unlock_after_a_real_commit_takes_effect_with_the_rows(write, note):
     async def script(run):
         for step in (LOCK, UPDATE, "commit", HIDDEN_UNLOCK):

@@ -65,7 +65,7 @@ async def test_other_caught_conflicts_are_busy(write):
         assert await write(f"DO $$ BEGIN RAISE {condition}; END $$") == (503, "busy")
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("psycopg")
 async def test_a_handler_keeps_its_own_errors(write, person):
     assert await write(f"{LOCK} NOWAIT") == (422, "own")
     assert await write("LOCK notes NOWAIT") == (422, "own")
@@ -73,7 +73,7 @@ async def test_a_handler_keeps_its_own_errors(write, person):
     assert await write(UPDATE, protected=False) == (422, "own")
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("psycopg")
 async def test_a_caught_rejection_of_a_statement_is_the_response(write, make_note):
     other = make_note()
     for options in ({}, {"status": 200}, {"atomic": True}, {"protected": False}):

@@ -80,7 +80,7 @@ async def test_a_stale_handler_stops_at_its_commit(handler, form):
     await handler.assert_stops_only_if_stale(getattr(handler, form))
 
 
-@pytest.mark.matrix_except("commit-psycopg", "block-autocommit", "commit-async session")
+@pytest.mark.matrix_except("commit-psycopg", "block-autocommit")
 @pytest.mark.parametrize("db", ["psycopg", "autocommit", "async session"], indirect=True)
 @pytest.mark.parametrize("form", ["commit", "block"])
 async def test_the_commit_of_an_atomic_route_is_checked_too(handler, form):
@@ -109,7 +109,7 @@ async def test_a_session_is_flushed_before_the_check(handler, db: Session, note)
     await handler.assert_stops_only_if_stale(script)
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("psycopg")
 async def test_a_handler_that_catches_the_rejection_cannot_commit_again(handler, note):
     async def script():
         await handler.sql("SELECT pg_advisory_lock({id})")
@@ -123,7 +123,7 @@ async def test_a_handler_that_catches_the_rejection_cannot_commit_again(handler,
     assert note.sql("SELECT pg_try_advisory_xact_lock({id})")
 
 
-@pytest.mark.matrix_except("commit_nothing-*")
+@pytest.mark.matrix_except("commit_nothing-psycopg")
 @pytest.mark.parametrize("db", ["psycopg", "async session"], indirect=True)
 @pytest.mark.parametrize("role", ["commit_usage", "commit_nothing"])
 async def test_the_check_runs_under_the_guards_role(handler, role):

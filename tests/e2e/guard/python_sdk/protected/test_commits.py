@@ -94,7 +94,7 @@ async def test_commits_and_rollbacks_act_as_for_a_person(guard, db, note, make_n
     assert result(replay) == (200, "replayed") and replay.headers["etag"] == note.etag
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("psycopg")
 @pytest.mark.anyio
 async def test_the_commits_of_an_atomic_route_become_durable_only_with_the_guards(guard, db, note, make_note):
     async def write(row, status):
@@ -115,7 +115,7 @@ async def test_the_commits_of_an_atomic_route_become_durable_only_with_the_guard
     assert note.text == other.text != "old"
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("async session")
 @pytest.mark.anyio
 async def test_a_retry_does_not_pay_again_after_a_committed_marker(guard, db, note):
     async def handler(_):
@@ -205,7 +205,7 @@ def test_a_dry_run_ends_at_the_first_commit(note, grants):
     assert (removed, note.text) == ([], "old")
 
 
-@pytest.mark.matrix_except("psycopg", "async session")
+@pytest.mark.matrix_except("psycopg")
 @pytest.mark.anyio
 async def test_a_deferred_constraint_fails_the_handlers_own_commit(guard, db, note):
     async def handler(_):

@@ -114,13 +114,9 @@ class Project:
         return list(json.loads(self.manage("shell", "-c", SERVE).stdout.splitlines()[-1]))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
-    ("meta", "remedy"),
-    [
-        ("pass", "keep"),
-        pytest.param("pass", "rename", marks=pytest.mark.matrix),
-        pytest.param("db_table = 'sold'", "rename", marks=pytest.mark.matrix),
-    ],
+    ("meta", "remedy"), [("pass", "keep"), ("pass", "rename"), ("db_table = 'sold'", "rename")]
 )
 def test_only_agents_wait_for_the_owner_after_a_rename(dsn, postgres, tmp_path, meta, remedy):
     project = Project(tmp_path, dsn, meta)
@@ -146,7 +142,7 @@ def test_only_agents_wait_for_the_owner_after_a_rename(dsn, postgres, tmp_path, 
     assert postgres.sql(dsn, count) == "2"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 def test_no_agent_waits_if_the_deploy_keeps_the_name(dsn, tmp_path):
     project = Project(tmp_path, dsn, "pass")
     project.declare("Product")

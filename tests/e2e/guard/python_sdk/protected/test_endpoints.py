@@ -120,6 +120,7 @@ def after_read(client, note):
     return note.headers("note/**", versioned=False) | {POSITION: read.headers[POSITION]}
 
 
+@pytest.mark.matrix_except("bare", "fastapi_on_pool", "django")
 def test_a_write_needs_a_current_read_and_is_replayed(client, note):
     stale = after_read(client, note)
     assert mutate(client, note, {}).json() == {"data": {"edit": {"text": "old!"}}}

@@ -12,6 +12,7 @@ from .support import result
 from .test_sqlalchemy_tables import CREATED, ROUTE, STALE, farm  # noqa: F401
 
 
+@pytest.mark.matrix_except("fastapi-False")
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize("stack", first_in_ci(*STACKS))
 def test_the_second_of_two_equal_saves_conflicts(store, stack, commits):

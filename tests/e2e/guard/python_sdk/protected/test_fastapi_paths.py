@@ -101,7 +101,7 @@ def test_a_handlers_options_and_exclusion_hold_at_each_of_its_paths(store, route
         assert http.post("/v1/items/1/publish", headers=store.headers()).status_code == 403
 
 
-@pytest.mark.matrix_except("prefixes1")
+@pytest.mark.matrix
 @pytest.mark.parametrize("prefixes", [["/items"], ["/items", "/drafts"]])
 def test_a_router_that_is_included_twice_afterwards_has_no_direct_read(
     store, router, guard_routers, prefixes, caplog
@@ -141,6 +141,7 @@ def test_a_convertor_tells_a_key_from_a_slug(guard_routers, direct):
         assert (is_direct(http, "/items/1"), is_direct(http, "/items/tea")) == (bool(direct), False)
 
 
+@pytest.mark.matrix
 def test_a_convertor_on_only_the_read_changes_no_resource(guard_routers):
     guard_routers(app := app_with("GET /items/{id:int}", "PUT /items/{key}"), direct={PATH: RESOURCE})
     assert declared(TestClient(app)) == {"PUT /items/{key}": ("store/items/{key}", "edit")}
@@ -154,6 +155,7 @@ def test_another_column_in_direct_is_reported_at_startup(guard_routers, caplog, 
     assert ("is not their key" in caplog.text and "`Ringfence-Resource`" in caplog.text) == warns
 
 
+@pytest.mark.matrix
 def test_any_other_slug_is_reported_at_its_first_read(guard_routers, caplog):
     guard_routers(app := app_with("GET /items/{handle}"), direct={"/items/{handle}": "store/items/{handle}"})
     for key, warnings in (("1", 0), ("tea", 1), ("coffee", 1)):

@@ -241,6 +241,7 @@ def test_a_router_needs_install_and_closes_the_applications_other_routes(shop, s
         assert http.post("/api/login", headers=BOT).status_code == 403
 
 
+@pytest.mark.matrix
 def test_a_slug_a_stream_and_a_dependency_with_options(shop, bot):
     app, session, id = FastAPI(), Depends(shop.open_session, scope="function"), bot.product()
 
@@ -312,6 +313,7 @@ def test_unprotected_tables_do_not_start(dsn, postgres):
         start(app)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("options", "advice"),
     [

@@ -27,7 +27,7 @@ def readers(client, note, headers):
     return shown
 
 
-@pytest.mark.matrix_except("fastapi_client", "flask_client")
+@pytest.mark.matrix_except("flask_client")
 @ADAPTERS
 def test_only_the_writers_account_gets_the_response(serve, guard, engine, note):
     client, headers = serve(guard, engine), note.headers()

@@ -192,7 +192,7 @@ def observe(store, application):
         return seen, store.rows(), list(application.trace)
 
 
-@pytest.mark.matrix_except("session needs a user-*", "async session-router")
+@pytest.mark.matrix_except("session needs a user-decorator", "async session-router")
 @pytest.mark.parametrize("guard", ["router", "decorator"])
 @pytest.mark.parametrize("case", CASES)
 def test_people_get_the_same_responses_rows_and_hooks_and_agents_can_write(store, case, guard):
@@ -229,6 +229,7 @@ def test_a_guarded_function_stays_callable_under_etag_and_as_a_method(store):
     assert [name for name, _ in inspect.getmembers(Prices, inspect.isfunction)] == ["double"]
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("is_known_at_startup", [True, False])
 def test_a_person_does_not_commit_in_an_agents_scoped_session(store, is_known_at_startup):
     scoped, app = scoped_session(store.sessions), FastAPI()

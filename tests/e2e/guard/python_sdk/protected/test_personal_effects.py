@@ -25,7 +25,7 @@ def new_key():
     return {"Idempotency-Key": str(uuid.uuid4())}
 
 
-@pytest.mark.matrix_except("fastapi", "flask")
+@pytest.mark.matrix_except("flask")
 @pytest.mark.parametrize("stack", STACKS)
 def test_a_refund_that_changes_no_row_is_paid_once(store, stack):
     def refund(*_):

@@ -87,6 +87,7 @@ def test_a_failed_commit_calls_it_but_an_error_after_the_commit_does_not(note, r
     assert len(requests) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_a_canceled_handler_calls_it(guard, note, requests, shared_dsn):
     async def handler(_):
@@ -100,6 +101,7 @@ async def test_a_canceled_handler_calls_it(guard, note, requests, shared_dsn):
     assert task.cancelled() and requests == [request]
 
 
+@pytest.mark.matrix
 def test_the_hook_has_the_handlers_context(note, shared_dsn):
     def handler(_):
         queue.set(["deleted"])

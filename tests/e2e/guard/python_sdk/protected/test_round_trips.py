@@ -94,7 +94,7 @@ def round_trips_of_a_write(store, counter):
     return counter.round_trips - before
 
 
-@pytest.mark.matrix_except("one statement-psycopg", "a real commit-session", "a checkpoint-session")
+@pytest.mark.matrix_except("one statement-psycopg")
 @pytest.mark.parametrize("driver", ["session", "async", "psycopg"])
 @pytest.mark.parametrize(
     ("steps", "options", "expected"),
@@ -132,6 +132,7 @@ def test_a_commit_in_one_round_trip_works_behind_a_pooler(store, serve, cleanup)
     assert store.rows()[0][0] == 100 + WARM_UP_WRITES
 
 
+@pytest.mark.matrix
 def test_a_commit_after_an_undone_change_commits_nothing(store, serve):
     serve(store.dsn, "session", ["SAVEPOINT a", UPDATE, "ROLLBACK TO a", "commit", UPDATE, "commit"])
     # A second commit would close the route.

@@ -22,7 +22,7 @@ def commit_price(db, _):
     db.commit()
 
 
-@pytest.mark.matrix_except("fastapi-False", "flask-False")
+@pytest.mark.matrix_except("fastapi-False")
 @pytest.mark.parametrize("atomic", first_in_ci(False, True))
 @pytest.mark.parametrize("stack", STACKS)
 def test_only_a_successful_write_commits_a_charge_and_runs_its_hooks(store, stack, atomic):
@@ -47,6 +47,7 @@ def test_only_a_successful_write_commits_a_charge_and_runs_its_hooks(store, stac
             assert (store.rows(), mails) == (([90, 100], ["charge", "outbox"]), [90])
 
 
+@pytest.mark.matrix_except("True-fastapi")
 @SESSIONS
 @pytest.mark.parametrize("raises", [False, True])
 def test_an_atomic_handlers_error_commits_nothing_but_keeps_the_loaded_objects(store, stack, raises):
@@ -66,6 +67,7 @@ def test_an_atomic_handlers_error_commits_nothing_but_keeps_the_loaded_objects(s
     assert loaded[0].id == 2  # As for logging middleware, after the session has closed.
 
 
+@pytest.mark.matrix_except("False-fastapi")
 @SESSIONS
 @pytest.mark.parametrize("leaves_work", [False, True])
 def test_before_commit_sees_the_objects_of_each_commit_as_for_a_person(store, stack, leaves_work):
@@ -125,6 +127,7 @@ def test_later_work_of_a_dependency_commits_only_after_a_successful_write(store,
         assert (store.put(ANN).status_code, store.rows()[1]) == (400, lines * 2)
 
 
+@pytest.mark.matrix
 @SESSIONS
 def test_a_dependency_can_undo_its_own_commit_after_a_rejection(store, stack):
     with store.serving(stack):
@@ -147,6 +150,7 @@ def test_another_session_can_log_a_rejected_write(store, stack):
     assert store.rows()[1] == ["reopened", "second"]
 
 
+@pytest.mark.matrix_except("commit-fastapi")
 @SESSIONS
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_a_transaction_can_end_inside_a_savepoints_block(store, stack, end):
@@ -203,6 +207,7 @@ def test_a_dependencys_own_change_in_a_second_session_passes_unless_the_handler_
     assert store.rows()[0] == [90, 7]
 
 
+@pytest.mark.matrix
 @SESSIONS
 def test_a_second_session_can_log_a_row_that_is_not_committed_yet(store, stack):
     def handler(db, second):
@@ -216,6 +221,7 @@ def test_a_second_session_can_log_a_row_that_is_not_committed_yet(store, stack):
     assert store.rows() == ([100, 100, 1], ["created"])
 
 
+@pytest.mark.matrix
 def test_a_second_session_can_change_a_table_of_that_name_elsewhere(store):
     def handler(db, _):
         set_price(db)

@@ -129,6 +129,7 @@ def test_a_foreign_key_to_a_unique_column_makes_no_part(metadata):
     protect_models(metadata, prefix="food", parts=PARTS)
 
 
+@pytest.mark.matrix
 def test_a_grandchild_with_the_resources_key_is_a_part(metadata, dsn, postgres):
     UniqueConstraint(*metadata.tables["steps"].columns)
     own = (Column(name, Integer, nullable=False) for name in ("step", "recipe"))
@@ -155,6 +156,7 @@ def test_the_owner_chooses_the_resources_of_a_renamed_table(dsn, postgres):
     assert postgres.sql(dsn, PROTECTED) == "food/tags/{id}"
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_sqlmodel_on_asyncpg(dsn, postgres):
     class Base(sqlmodel.SQLModel, registry=registry()):

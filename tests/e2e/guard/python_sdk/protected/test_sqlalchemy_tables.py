@@ -105,6 +105,7 @@ def test_a_tenants_table_is_refused_until_the_errors_remedy_protects_it(farm, ba
     assert farm.write(update, engine=engine) == CREATED
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_an_async_handler_cannot_catch_that_refusal(farm, barns):
     async def handler(write):
@@ -142,6 +143,7 @@ def test_each_tenant_has_its_own_resources_and_keeps_a_name_that_it_has(farm):
     }
 
 
+@pytest.mark.matrix
 def test_a_map_for_models_without_a_schema(farm):
     silos = table("silos", metadata := MetaData())
     protect_models(metadata, prefix="farm")
@@ -151,6 +153,7 @@ def test_a_map_for_models_without_a_schema(farm):
     assert farm.write(silos.insert().values(id=1), engine=engine) == CREATED
 
 
+@pytest.mark.matrix
 def test_a_part_with_an_optional_parent_belongs_to_it_while_it_has_one(farm):
     fields = table("fields", metadata := MetaData())
     cows = table("cows", metadata, Column("field_id", ForeignKey("fields.id")))

@@ -168,6 +168,7 @@ def test_a_second_commit_needs_atomic(note, grants, atomic):
     assert atomic or b"`atomic`" in response.body
 
 
+@pytest.mark.matrix
 def test_an_old_schema_fails_clearly(dsn):
     with (
         local_grants(guard := Guard(dsn, agent=agent_of)) as grants,
@@ -234,6 +235,7 @@ def test_an_inner_route_needs_the_same_promise_and_its_own_rules_apply(shop):
     assert calls == ["/promised"]
 
 
+@pytest.mark.matrix
 def test_sqlalchemy_shows_columns_in_the_declared_order(dsn, postgres):
     tables = MetaData()
     Table(

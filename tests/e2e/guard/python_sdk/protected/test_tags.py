@@ -156,6 +156,7 @@ def test_only_a_person_writes_through_a_get(http, note, path):
     assert http.get(f"/{path}/{note.id}", headers=ANN).is_success and note.text == "old!"
 
 
+@pytest.mark.matrix_except("flask")
 @pytest.mark.parametrize("stack", ["fastapi", "flask"])
 def test_a_get_that_fails_on_its_change_tells_an_agent_the_remedy(request, stack, note):
     # A server does not pass the application's errors to its client.
