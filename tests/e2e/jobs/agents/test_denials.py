@@ -44,6 +44,7 @@ def deny_discount(worker, product, way, unchecked=False):
     return save
 
 
+@pytest.mark.matrix_except("*-typescript")
 @pytest.mark.parametrize("unchecked", first_in_ci(False, True))
 def test_a_denied_call_and_later_attempts_get_the_reason(take, product, way, unchecked):
     result = deny_discount(take(), product, way, unchecked)()
@@ -55,6 +56,7 @@ def test_a_denied_call_and_later_attempts_get_the_reason(take, product, way, unc
     assert (call["state"], call["reason"]) == ("denied", REASON) and product.price == 100
 
 
+@pytest.mark.matrix_except("*-python")
 @pytest.mark.parametrize("way", first_in_ci("guard", "gateway", "once"))
 def test_a_denial_between_attempts_is_shown_with_its_reason(take, product, way):
     deny_discount(take(), product, way)

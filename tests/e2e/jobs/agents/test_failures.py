@@ -11,6 +11,7 @@ def steps(worker, *actions, **options):
     return [{"step": action, "effect": worker.post(action), **options} for action in actions]
 
 
+@pytest.mark.matrix_except("python-False", "typescript-True")
 @pytest.mark.parametrize("is_named", [False, True])
 def test_a_write_that_only_a_lookup_confirms_is_reported_as_a_success(take, order, is_named):
     worker, order.network_faults = take(), [time_out]
@@ -27,6 +28,7 @@ def test_a_write_that_only_a_lookup_confirms_is_reported_as_a_success(take, orde
     assert result in hold.text
 
 
+@pytest.mark.matrix_except("python")
 def test_a_definite_refusal_is_returned(take, order):
     order.service_faults = [lambda _: Reply(422)]
     take().add("pay")
@@ -55,6 +57,7 @@ def test_a_route_that_the_gateway_lacks_is_a_refusal(take):
     assert worker.finish().unapplied == [("refused", 0)]
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_half_done_call_continues_with_its_steps(take, order):
     worker, order.service_faults = take(), [no_fault, lambda _: Reply(422)]
     assert worker.call("add", steps(worker, "close", "mail")).error

@@ -27,6 +27,7 @@ def guarded(catalog, order):
     return Product(catalog, order, "guard")
 
 
+@pytest.mark.matrix_except("*-python")
 @both_sdks
 @pytest.mark.parametrize("change", first_in_ci("edit", "delete"))
 def test_a_conflict_blocks_until_its_resource_is_read_again(take, catalog, shop, order, product, change):
@@ -64,6 +65,7 @@ def test_a_new_price_is_approved_after_an_edit(take, order, product):
     assert product.price == 180 and order.is_finished
 
 
+@pytest.mark.matrix_except("python-*")
 def test_a_pending_call_blocks_until_it_is_dismissed_and_is_then_withdrawn(take, order, product):
     worker = take()
     product.save(worker, 90, product.read(worker), action="discount")
@@ -73,6 +75,7 @@ def test_a_pending_call_blocks_until_it_is_dismissed_and_is_then_withdrawn(take,
     assert worker.finish("save").unapplied == [("pending", 0)] and not product.pending
 
 
+@pytest.mark.matrix_except("python")
 @both_sdks
 def test_a_lost_request_is_given_up_for_another_value(take, order, guarded):
     worker = take()
@@ -99,6 +102,7 @@ def test_an_undeclared_route_is_a_refusal(take, order, product):
     assert finished.unapplied == [("refused", 0)]
 
 
+@pytest.mark.matrix_except("typescript")
 @both_sdks
 def test_a_job_finishes_after_losing_a_write_to_an_undeclared_route(take, order, guarded, warnings):
     guarded.fail(lose_response)
@@ -122,6 +126,7 @@ def test_a_tool_refuses_arguments_that_the_model_corrects(take, order, guarded):
     assert worker.finish().unapplied == [("refused", 0)] and order.is_finished
 
 
+@pytest.mark.matrix_except("typescript-403-True", "python-429-False")
 @pytest.mark.parametrize(("status", "is_refusal"), [(403, True), (429, False)])
 def test_a_tool_cannot_declare_an_outage_to_be_a_refusal(take, guarded, status, is_refusal):
     worker = take()
@@ -130,6 +135,7 @@ def test_a_tool_cannot_declare_an_outage_to_be_a_refusal(take, guarded, status, 
     assert (worker.finish().error is None) == is_refusal
 
 
+@pytest.mark.matrix_except("*-typescript")
 @both_sdks
 @pytest.mark.parametrize("fault", in_ci([lose_response, lose_request, time_out], lose_response))
 def test_a_lost_write_is_sent_again_without_the_model(take, order, guarded, fault):
@@ -178,6 +184,7 @@ def guard_rejects(_):
     return Reply(409, problem | {"detail": "stock/1 is not covered"}, headers)
 
 
+@pytest.mark.matrix_except("typescript")
 @both_sdks
 def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded):
     worker = take()
@@ -194,6 +201,7 @@ def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded):
     assert worker.finish().unapplied == [("refused", 0)] and guarded.price == 100
 
 
+@pytest.mark.matrix_except("python")
 @both_sdks
 def test_the_services_own_403_is_not_urged_again_and_its_tool_can_declare_it_final(take, guarded):
     worker = take()

@@ -31,6 +31,7 @@ def creator(take, shop, cleanup):
     return lambda: take(order)
 
 
+@pytest.mark.matrix_except("typescript-*")
 @pytest.mark.parametrize(
     ("faults", "unchecked"),
     first_in_ci(([lose_response], False), (EVERY_COPY, False), (EVERY_COPY, True)),
@@ -61,6 +62,7 @@ def test_the_gateway_replays_the_write_for_a_named_step(take, order, fault):
     assert not worker.add("ship", result).is_held and worker.finish().unapplied == []
 
 
+@pytest.mark.matrix_except("python-*")
 @pytest.mark.parametrize("change", first_in_ci("body", "path", "run-once call", "no write", "exception"))
 def test_a_rerun_sends_no_different_write(creator, catalog, product, change):
     worker = creator()
@@ -79,6 +81,7 @@ def test_a_rerun_sends_no_different_write(creator, catalog, product, change):
     assert LOST in result.text and len(product.copies) == 1
 
 
+@pytest.mark.matrix_except("python")
 def test_the_model_learns_what_a_tool_without_a_result_has_created(creator, product):
     product.fail(*EVERY_COPY)
     result = creator().call("save", [product.post(90, "copy")])
@@ -130,6 +133,7 @@ def without_replay_header(handle):
     return replace(reply, headers=headers)
 
 
+@pytest.mark.matrix_except("typescript")
 def test_the_result_of_a_rerun_counts_only_after_a_replay(creator, product):
     """Any other success may describe another execution than the one that the lookup has found."""
     product.fail(*EVERY_COPY, without_replay_header)

@@ -17,6 +17,7 @@ from .shop import Order, no_fault, throttle, time_out
 python_in_ci = pytest.mark.parametrize("driver", first_in_ci("python", "typescript"), indirect=True)
 
 
+@pytest.mark.matrix_except("typescript")
 def test_the_first_reply_gets_one_notice_of_every_call(take, order):
     worker, order.service_faults = take(), [no_fault, lambda _: Reply(422), *[throttle] * 11]
     for position in range(13):
@@ -32,6 +33,7 @@ def test_the_first_reply_gets_one_notice_of_every_call(take, order):
     assert worker.finish().unapplied == [("refused", 0), *[("failed", 0)] * 11, ("held", 0)]
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_stored_conversation_is_told_once(take, order):
     worker, order.service_faults = take(), [no_fault, throttle]
     paid = worker.add("pay", reply="a")
@@ -49,6 +51,7 @@ def test_a_stored_conversation_is_told_once(take, order):
     assert worker.finish().unapplied == [("failed", 1)]
 
 
+@pytest.mark.matrix_except("python")
 def test_a_parent_and_its_sub_agent_are_both_told(take, order):
     worker, order.service_faults = take(), [throttle]
     worker.call("billing", [worker.adding("pay")])
@@ -61,6 +64,7 @@ def test_a_parent_and_its_sub_agent_are_both_told(take, order):
     assert worker.finish().unapplied == [("failed", 0), ("held", 0)] and not order.rows
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_call_that_has_found_its_slot_used_is_returned(take, order):
     worker, result = take(), Result()
     for words in ("pay", "pay now"):
@@ -141,6 +145,7 @@ def test_another_mcp_failure_is_no_refusal(take, shop, notes, upstream):
     assert worker.finish().error == "Unfinished"
 
 
+@pytest.mark.matrix_except("python")
 def test_an_mcp_call_is_pending_according_to_the_cluster(take, shop, notes):
     worker = take(order := Order(shop, "signed/{}"))
     assert notes.write(worker, order, "7", upstream="signed").error

@@ -157,6 +157,7 @@ def test_a_hook_that_raises_hides_no_conflict(auth, note, is_async):
     assert note.edit("") == "milk tea eggs" and bot.event_hooks["response"] == [hook]
 
 
+@pytest.mark.matrix_except("typescript-False", "python-True")
 @pytest.mark.parametrize("reads_again", [False, True])
 def test_a_replayed_action_outdates_the_draft_above_it(take, shop, stock, reads_again):
     order = Order(shop, "note/{}")
@@ -178,6 +179,7 @@ def test_a_replayed_action_outdates_the_draft_above_it(take, shop, stock, reads_
     assert ("412" in rejection, note.edit("")) == ((False, "eggs") if reads_again else (True, "milk pinned"))
 
 
+@pytest.mark.matrix_except("python")
 def test_a_model_must_read_again_between_its_action_and_its_save(take, shop, stock):
     order = Order(shop, "note/{}")
     note, worker, seen = Note(stock, order.name), take(order), []
@@ -198,6 +200,7 @@ def test_a_model_must_read_again_between_its_action_and_its_save(take, shop, sto
         assert note.edit("") == text
 
 
+@pytest.mark.matrix_except("few-rust", "few-typescript")
 @pytest.mark.parametrize("language", HISTORIES)
 @pytest.mark.parametrize(
     "seeds", [(0, 4), pytest.param((4, 40), marks=pytest.mark.long)], ids=["few", "many"]

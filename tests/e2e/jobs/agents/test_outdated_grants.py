@@ -71,6 +71,7 @@ def through_requests(auth, op):
         return session.post(op["url"], json=op["json"], auth=auth)
 
 
+@pytest.mark.matrix_except("through_httpx")
 @pytest.mark.parametrize("post", [through_httpx, through_async_httpx, through_requests])
 def test_the_next_write_passes_unless_the_new_rule_holds_it(shop, row, change_policy, post):
     with shop.client.run("edit") as run, run.lease(f"product/{row.id}", ttl=600) as lease:
@@ -83,6 +84,7 @@ def test_the_next_write_passes_unless_the_new_rule_holds_it(shop, row, change_po
         assert post(auth, row.post(80)).json()["error"] == "approval_required" and row.price == 90
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_step_does_not_notice(take, shop, row, change_policy):
     worker = take(Order(shop, f"product/{row.id}"))
     change_policy()

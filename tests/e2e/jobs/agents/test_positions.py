@@ -82,6 +82,7 @@ def test_an_edit_of_a_shared_row_stops_a_write_until_a_direct_read(take, shop, s
         assert product.price == price, seen[-1].text
 
 
+@pytest.mark.matrix_except("python-*")
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
 def test_a_direct_read_permits_a_write_while_other_transactions_stay_open(take, stock, product, cleanup):
     for _ in range(30):
@@ -146,6 +147,7 @@ def test_a_plain_client_passes_positions_through_the_gateway(shop, stock):
     assert problem(save(160, listed(), "discount", key)) == stale and product.price == 300
 
 
+@pytest.mark.matrix_except("python")
 def test_a_conversation_continues_at_the_new_address_of_its_service(take, stock, product):
     worker = take()
     seen = [product.read(worker, "")]
@@ -160,6 +162,7 @@ def test_a_conversation_continues_at_the_new_address_of_its_service(take, stock,
     assert "412" in product.save(worker, 70, *seen).text and product.price == 200
 
 
+@pytest.mark.matrix_except("python")
 def test_the_oldest_position_outlasts_trimming_and_a_checkpoint(take, product):
     worker = take()
     product.read(worker, "")
@@ -168,6 +171,7 @@ def test_the_oldest_position_outlasts_trimming_and_a_checkpoint(take, product):
     assert "412" in product.save(take(), 90, last).text and product.price == 200
 
 
+@pytest.mark.matrix_except("python")
 def test_a_tools_own_read_permits_no_write(take, product):
     worker = take()
     assert "428" in product.save(worker, 90, position=product.get()).text
@@ -176,6 +180,7 @@ def test_a_tools_own_read_permits_no_write(take, product):
     assert "412" in product.save(worker, 90, listed, position=product.get()).text and product.price == 200
 
 
+@pytest.mark.matrix_except("typescript")
 def test_agents_share_neither_a_writer_nor_the_sub_agents_direct_reads(take, product):
     worker = take()
     seen = [product.read(worker, "")]
@@ -186,6 +191,7 @@ def test_agents_share_neither_a_writer_nor_the_sub_agents_direct_reads(take, pro
     assert "412" in product.save(worker, 70, *seen).text and product.price == 80
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_hold_has_the_positions_of_its_results_until_they_have_caused_a_conflict(take, product):
     worker = take()
     product.save(worker, 90, product.read(worker, ""))
@@ -200,6 +206,7 @@ def test_a_hold_has_the_positions_of_its_results_until_they_have_caused_a_confli
     assert product.price == 180 and worker.finish().unapplied == [("conflict", 1)]
 
 
+@pytest.mark.matrix_except("python-*")
 @pytest.mark.parametrize("price", first_in_ci(200, 100))
 def test_a_repeated_call_keeps_its_positions(take, product, price):
     worker = take()
@@ -210,7 +217,7 @@ def test_a_repeated_call_keeps_its_positions(take, product, price):
     assert product.price == {100: 90, 200: 200}[price]
 
 
-@pytest.mark.matrix_except("python-*-guard", "typescript-*-gateway")
+@pytest.mark.matrix_except("typescript-*-gateway")
 @BOTH_WAYS
 @pytest.mark.parametrize("races", first_in_ci(1, 0, 4))
 def test_the_price_of_a_selling_product_takes_one_approval(take, stock, order, product, races):
@@ -235,6 +242,7 @@ def test_the_price_of_a_selling_product_takes_one_approval(take, stock, order, p
     assert not product.pending and worker.finish().unapplied == []
 
 
+@pytest.mark.matrix_except("typescript-*")
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
 def test_an_edit_outdates_an_approval(take, product):
     worker = take()
@@ -264,6 +272,7 @@ def reply(worker, product, seen, **prices):
     ]
 
 
+@pytest.mark.matrix_except("python-*")
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
 @pytest.mark.parametrize("order_of_calls", first_in_ci("one reply", "two replies", "two attempts"))
 def test_a_jobs_own_write_does_not_outdate_its_approval(take, product, order_of_calls):
@@ -283,6 +292,7 @@ def test_a_jobs_own_write_does_not_outdate_its_approval(take, product, order_of_
     assert not product.pending and worker.finish().unapplied == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
 def test_four_writes_of_one_row_take_four_approvals(take, product):
     worker, prices = take(), [90, 80, 70, 60]
@@ -298,6 +308,7 @@ def test_four_writes_of_one_row_take_four_approvals(take, product):
     assert product.price == 50 and not product.pending and worker.finish().unapplied == []
 
 
+@pytest.mark.matrix_except("python-*")
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
 @pytest.mark.parametrize("ending", first_in_ci("new conversation", "direct read", "stored conversation"))
 def test_an_approved_cascade_ends_after_a_conflict(take, product, ending):
@@ -350,6 +361,7 @@ def test_a_request_that_the_cluster_shortens_hides_no_change(take, shop, stock, 
     assert product.price == (90 if is_offer_read else 100), saved.text
 
 
+@pytest.mark.matrix_except("typescript-*")
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
 def test_a_plain_step_passes_a_position_on_and_binds_its_approval(take, product):
     worker = take()
@@ -369,6 +381,7 @@ def test_a_plain_step_passes_a_position_on_and_binds_its_approval(take, product)
     assert product.price == 90
 
 
+@pytest.mark.matrix_except("typescript-*")
 @pytest.mark.parametrize("client", first_in_ci(None, "requests", "async"))
 def test_a_declared_read_can_search_but_not_write(take, product, client):
     worker, declared = take(), {"method": "POST", "read": True, "client": client}
@@ -434,7 +447,7 @@ def test_another_write_to_its_url_closes_a_conflict_only_after_a_read(take, shop
     assert order.is_finished == is_reread
 
 
-@pytest.mark.matrix_except("*-guard")
+@pytest.mark.matrix_except("typescript-guard")
 @BOTH_WAYS
 def test_a_tools_own_etag_is_no_read(take, product):
     worker = take()

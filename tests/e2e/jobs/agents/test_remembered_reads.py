@@ -36,6 +36,7 @@ def step(worker, name, *requests, **options):
     return worker.send("unwrapped", body=body).text
 
 
+@pytest.mark.matrix_except("python")
 def test_a_replayed_draft_keeps_its_position_until_it_runs_again(take, product):
     def attempt():
         worker = take()
@@ -53,6 +54,7 @@ def test_a_replayed_draft_keeps_its_position_until_it_runs_again(take, product):
     assert not step(attempt(), "save", product.post(180)) and product.price == 180
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_job_drafts_pauses_for_approval_and_then_writes(take, product):
     def attempt():
         worker = take()

@@ -29,6 +29,7 @@ def stall(cleanup):
     return start
 
 
+@pytest.mark.matrix_except("typescript")
 def test_the_same_call_replays(take, order):
     worker = take()
     first = worker.add("pay", reply="a")
@@ -40,6 +41,7 @@ def test_the_same_call_replays(take, order):
     assert worker.add("pay", reply="a", position=1).text == "row 2 pay"
 
 
+@pytest.mark.matrix_except("python")
 def test_a_new_conversation_gets_the_history(take, order):
     take().add("pay")
     worker = take()
@@ -65,6 +67,7 @@ def test_a_call_needs_every_receipt_of_only_the_last_reply(take, order):
     assert worker.add("ship", pay, pack).text == "row 4 ship"
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_repeated_reply_id_replays_no_other_write(take, order):
     worker = take()
     worker.add("start", worker.add("stop", reply="same"), reply="same")
@@ -74,6 +77,7 @@ def test_a_repeated_reply_id_replays_no_other_write(take, order):
     assert order.rows == ["stop", "start", "stop"]
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_call_that_continued_a_failed_one_replays(take, order):
     worker, order.service_faults = take(), [throttle]
     worker.add("pay", reply="a")
@@ -86,6 +90,7 @@ def test_a_call_that_continued_a_failed_one_replays(take, order):
     assert order.rows == ["pay"] and order.is_finished
 
 
+@pytest.mark.matrix_except("python")
 def test_a_call_that_needed_a_new_key_is_closed(take, order):
     worker, order.service_faults = take(), [lambda _: Reply(400)]
     assert worker.call("add", [worker.post("card", "explicit")]).error
@@ -94,6 +99,7 @@ def test_a_call_that_needed_a_new_key_is_closed(take, order):
     assert order.rows == ["wallet", "ship"] and order.is_finished
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_failed_call_stays_open_until_the_program_dismisses_it(take, order):
     worker, order.service_faults = take(), [throttle]
     failure = worker.call("add", [worker.post("pay") | {"unchecked": True}])
@@ -107,6 +113,7 @@ def test_a_failed_call_stays_open_until_the_program_dismisses_it(take, order):
     assert order.is_finished
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_new_attempt_is_shown_the_failed_call_that_it_rewords(take, order):
     order.service_faults = [throttle]
     take().add("pay")
@@ -119,6 +126,7 @@ def test_a_new_attempt_is_shown_the_failed_call_that_it_rewords(take, order):
     assert order.rows == ["pack", "pay"] and order.is_finished
 
 
+@pytest.mark.matrix_except("typescript")
 def test_only_finish_or_a_pause_ends_the_job(take, order):
     assert take().send("leave").error == "StepError"
     worker = take()
@@ -142,6 +150,7 @@ def test_a_call_is_checked_after_the_running_one(take, order, stall):
     assert second.result().is_held and order.rows == ["sql"]
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_write_whose_tool_has_then_failed_is_shown_as_a_write(take, order):
     worker = take()
     assert worker.call("add", [worker.post("pay"), {"raise": "crash"}]).error
@@ -151,6 +160,7 @@ def test_a_write_whose_tool_has_then_failed_is_shown_as_a_write(take, order):
     assert order.rows == ["pay"] and order.is_finished
 
 
+@pytest.mark.matrix_except("python")
 def test_an_unknown_write_blocks_the_job(take, order):
     worker, order.service_faults = take(), [lose_response]
     pay = [worker.post("pay", "keyless")]
@@ -163,6 +173,7 @@ def test_an_unknown_write_blocks_the_job(take, order):
     assert order.rows == ["pay"]
 
 
+@pytest.mark.matrix_except("python---done-1", "typescript---again-2")
 @pytest.mark.parametrize(("resolution", "writes"), [("--done", 1), ("--again", 2)])
 def test_an_unguarded_tool_needs_a_person_after_an_exception(take, order, resolution, writes):
     worker = take()
@@ -178,6 +189,7 @@ def test_an_unguarded_tool_needs_a_person_after_an_exception(take, order, resolu
     assert order.rows == ["sql"] * writes + ["ship"] and order.is_finished
 
 
+@pytest.mark.matrix_except("typescript-throttle", "python-no_fault")
 @pytest.mark.parametrize("fault", [throttle, no_fault])
 def test_a_recorded_write_does_not_settle_an_unguarded_tool(take, order, fault):
     worker, order.service_faults = take(), [no_fault, fault]
@@ -197,6 +209,7 @@ def test_a_recorded_write_does_not_settle_an_unguarded_tool(take, order, fault):
     assert order.rows.count("sql") == 2 and order.is_finished
 
 
+@pytest.mark.matrix_except("python")
 def test_a_tool_without_effect_runs_again(take, order):
     worker = take()
     worker.call("sql", [{"raise": "NoEffect"}])
@@ -209,6 +222,7 @@ def test_a_tool_without_effect_runs_again(take, order):
     assert order.rows == ["sql"] and order.is_finished
 
 
+@pytest.mark.matrix_except("typescript-sql-OutcomeUnknown", "python-add-None")
 @pytest.mark.parametrize(("tool", "error"), [("sql", "OutcomeUnknown"), ("add", None)])
 def test_only_a_guarded_tool_runs_again_after_a_crash(take, stall, tool, error):
     first = take()
@@ -231,6 +245,7 @@ def test_a_result_that_cannot_be_stored_repeats_nothing(take, order, value):
     assert replay.receipts == first.receipts and order.rows == ["sql"]
 
 
+@pytest.mark.matrix_except("python")
 def test_a_write_is_checked_against_its_own_conversations_read(take, order):
     old = take().read()
     order.note = "rival"
@@ -245,6 +260,7 @@ def test_a_write_is_checked_against_its_own_conversations_read(take, order):
     assert order.note == "rival+agent+more" and order.is_finished
 
 
+@pytest.mark.matrix_except("typescript-400", "python-429")
 @pytest.mark.parametrize("status", [400, 429])
 def test_a_repeated_draft_keeps_its_read(take, order, status):
     worker, order.service_faults = take(), [lambda _: Reply(status)]
@@ -256,6 +272,7 @@ def test_a_repeated_draft_keeps_its_read(take, order, status):
     assert order.note == "rival"
 
 
+@pytest.mark.matrix_except("python")
 def test_a_model_learns_which_fields_of_an_object_without_a_version_have_changed(take, order):
     worker = take()
     get = worker.get() | {"url": f"{order.url}/ticket"}
@@ -268,6 +285,7 @@ def test_a_model_learns_which_fields_of_an_object_without_a_version_have_changed
     assert order.note == "agent"
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_tool_can_read_before_its_own_write(take, order):
     worker = take()
     worker.read()
@@ -276,6 +294,7 @@ def test_a_tool_can_read_before_its_own_write(take, order):
     assert order.note == "rival+a"
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_tools_own_etag_does_not_override_the_conversations_read(take, order):
     worker = take()
     old, order.note = worker.read(), "rival"
@@ -286,6 +305,7 @@ def test_a_tools_own_etag_does_not_override_the_conversations_read(take, order):
     assert order.note == "agent"
 
 
+@pytest.mark.matrix_except("typescript-named", "python-only a window")
 @pytest.mark.parametrize("receipt", ["named", "only a window"])
 def test_a_read_of_another_job_holds_a_write_until_it_is_repeated(take, order, receipt):
     worker = take()
@@ -316,6 +336,7 @@ def test_a_failed_read_voids_the_overlapping_ones(take, stall, status):
     assert bool(read.result().receipts) == (status == 200)
 
 
+@pytest.mark.matrix_except("python")
 def test_sub_agents_need_their_own_receipts_and_the_parent_needs_all(take, order, stall):
     worker = take()
     reserved = worker.add("reserve")
@@ -354,6 +375,7 @@ def test_a_mistake_in_the_program_ends_the_agent(take, order, mistake):
     assert "ship" not in order.rows
 
 
+@pytest.mark.matrix_except("python")
 def test_a_retry_does_not_finish_without_a_refused_second_write(take):
     worker = take()
     worker.call("add", [worker.post("pay"), worker.post("ship")])

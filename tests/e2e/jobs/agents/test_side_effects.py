@@ -74,7 +74,7 @@ def test_a_run_must_read_again_between_its_order_and_its_save(shop, stock, langu
         assert [send(each) for each in work] == [200] * 6
 
 
-@pytest.mark.matrix_except("*-replayed")
+@pytest.mark.matrix_except("typescript-False-replayed", "python-True-replayed")
 @pytest.mark.parametrize("attempts", [1, 2], ids=["one attempt", "replayed"])
 @pytest.mark.parametrize("reads_again", [False, True])
 def test_a_step_must_read_again_between_an_order_and_its_save(take, stock, product, attempts, reads_again):
@@ -103,7 +103,7 @@ def test_a_replayed_order_outdates_a_draft_in_rust(shop, order, stock, product, 
     assert (result, stock_of(stock, product)) == (("done", 15) if reads_again else ("Stale", 4))
 
 
-@pytest.mark.matrix_except("*-guard-False")
+@pytest.mark.matrix_except("python-guard-False")
 @pytest.mark.parametrize(("via", "is_lost"), [("guard", False), ("guard", True), ("gateway", False)])
 def test_a_model_must_read_again_between_its_order_and_its_save(take, stock, product, is_lost):
     worker, seen = take(), []

@@ -45,6 +45,7 @@ def clear(worker, product, *seen):
     return product.save(worker, 90, *seen, action="clearance", unchecked=True)
 
 
+@pytest.mark.matrix_except("*-typescript")
 @pytest.mark.parametrize("product", ["guard"], indirect=True)
 def test_a_step_is_approved_with_its_summary_and_again_after_a_change(take, catalog, product):
     assert run_step(take(), product).error == "ApprovalPending"
@@ -61,6 +62,7 @@ def test_a_step_is_approved_with_its_summary_and_again_after_a_change(take, cata
     assert (product.price, product.offers) == (90, 0)
 
 
+@pytest.mark.matrix_except("*-typescript")
 @pytest.mark.parametrize("attempt", first_in_ci("same", "later"))
 def test_a_call_asks_again_after_a_change(take, catalog, shop, order, product, attempt, caplog):
     caplog.set_level(logging.DEBUG, "ringfence")
@@ -121,6 +123,7 @@ def test_a_repetition_that_changes_more_replaces_the_request(take, catalog, prod
     assert worker.finish().unapplied == [] and (product.price, product.offers) == (90, 0)
 
 
+@pytest.mark.matrix_except("*-python")
 @pytest.mark.parametrize("product", ["guard"], indirect=True)
 def test_a_request_after_an_edit_says_that_the_data_changed_and_where(take, product):
     """The write that the edit has made stale is rejected before its approval is used."""

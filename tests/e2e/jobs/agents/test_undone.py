@@ -26,6 +26,7 @@ def hold(take, tool, *arguments):
     return worker
 
 
+@pytest.mark.matrix_except("python")
 def test_a_job_stores_denied_replaced_and_held_calls(take, catalog, shop):
     worker = take(order := Order(shop, "product/{}"))
     product = Product(catalog, order, "guard")
@@ -89,6 +90,7 @@ def test_many_calls_with_any_text_do_not_keep_a_job_from_finishing(take, order):
     assert count == 110 and len(calls) == 100 and all(each["arguments"].endswith("…") for each in calls)
 
 
+@pytest.mark.matrix_except("*-typescript")
 @pytest.mark.parametrize(
     ("first", "later", "via"),
     first_in_ci(

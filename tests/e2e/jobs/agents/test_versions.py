@@ -18,6 +18,7 @@ def product(request, catalog, order):
     return Product(catalog, order, request.param)
 
 
+@pytest.mark.matrix_except("python-guard", "typescript-gateway")
 def test_a_write_gets_the_oldest_read_of_its_resource(take, order, product):
     price = product.read(take())
     product.edit()
@@ -33,7 +34,7 @@ def test_a_write_gets_the_oldest_read_of_its_resource(take, order, product):
     assert product.price == 170 and order.is_finished
 
 
-@pytest.mark.matrix_except("*-guard")
+@pytest.mark.matrix_except("typescript-guard")
 def test_only_a_versioned_route_needs_a_read_and_a_list_is_none(take, order, product):
     worker = take()
     seen = [product.read(worker, ""), product.save(worker, 1, action="restock")]
@@ -57,7 +58,7 @@ def test_an_unversioned_write_hides_no_edit(take, product):
     assert "412" in product.save(worker, 90, read, product.save(worker, 1, read, action="restock")).text
 
 
-@pytest.mark.matrix_except("*-guard")
+@pytest.mark.matrix_except("typescript-guard")
 def test_a_write_advances_the_later_calls_and_steps_of_its_reply(take, product):
     worker = take()
     read = product.read(worker)
@@ -79,6 +80,7 @@ def test_a_404_forgets_its_path(take, product, unchecked):
     assert product.price == 180
 
 
+@pytest.mark.matrix_except("typescript-guard", "python-gateway")
 def test_a_tools_own_etag_counts_for_nothing(take, product):
     worker = take()
     read = product.read(worker)
@@ -91,7 +93,7 @@ def test_a_tools_own_etag_counts_for_nothing(take, product):
     assert product.price == 180
 
 
-@pytest.mark.matrix_except("*-guard")
+@pytest.mark.matrix_except("python-guard")
 def test_a_tool_cannot_retry_past_the_conversations_read(take, order, product):
     worker = take()
     read = product.read(worker)
@@ -101,7 +103,7 @@ def test_a_tool_cannot_retry_past_the_conversations_read(take, order, product):
     assert product.price == 200 and not order.rows
 
 
-@pytest.mark.matrix_except("*-guard-200")
+@pytest.mark.matrix_except("typescript-guard-200")
 @pytest.mark.parametrize("price", [100, 200])
 def test_a_read_outlives_its_job(take, shop, product, price):
     worker = take()
@@ -112,7 +114,7 @@ def test_a_read_outlives_its_job(take, shop, product, price):
     assert product.price == {100: 90, 200: 200}[price]
 
 
-@pytest.mark.matrix_except("*-guard")
+@pytest.mark.matrix_except("python-guard")
 def test_a_repeated_call_keeps_its_version(take, product):
     worker = take()
     worker.call("save", [{"raise": "crash"}], product.read(worker))
@@ -125,7 +127,7 @@ def test_a_repeated_call_keeps_its_version(take, product):
     assert not worker.call("save", [product.post(90)], read).error
 
 
-@pytest.mark.matrix_except("*-guard")
+@pytest.mark.matrix_except("python-guard")
 def test_reads_pass_between_agents_but_do_not_refresh_the_parents_own(take, product):
     worker = take()
     own = product.read(worker)
@@ -167,7 +169,7 @@ def test_a_job_pauses_for_a_decision(take, order, product, verb, unchecked):
     assert order.is_finished and ("denied, and that is final" in result.text) == (verb == "deny")
 
 
-@pytest.mark.matrix_except("*-guard")
+@pytest.mark.matrix_except("typescript-guard")
 def test_a_rules_denial_is_final(take, order, product):
     worker = take()
     assert "428" in product.save(worker, 2, action="dump").text
@@ -188,7 +190,7 @@ def test_other_python_clients(take, product, client):
     assert worker.finish().error == "Unfinished"
 
 
-@pytest.mark.matrix_except("*-guard-True")
+@pytest.mark.matrix_except("python-guard-True")
 @pytest.mark.parametrize("is_approved", [False, True])
 def test_an_edit_during_the_wait_needs_a_new_approval(take, order, product, is_approved):
     worker = take()
@@ -211,6 +213,7 @@ def test_an_edit_during_the_wait_needs_a_new_approval(take, order, product, is_a
     assert product.price == 180 and order.is_finished
 
 
+@pytest.mark.matrix_except("python")
 def test_a_known_route_gets_its_version_at_once_in_another_job_and_for_another_id(take, shop, catalog):
     for _ in range(2):
         order = Order(shop, "product/{}")
@@ -220,6 +223,7 @@ def test_a_known_route_gets_its_version_at_once_in_another_job_and_for_another_i
     assert product.price == 90 and catalog.writes.count(f"/products/{product.id}/edit") == 1
 
 
+@pytest.mark.matrix_except("typescript")
 def test_the_version_of_an_expected_resource_does_not_pass_for_that_of_another(take, shop, catalog):
     first, second = (Product(catalog, Order(shop), "guard") for _ in range(2))
     worker = take(Order(shop, f"product/{first.id}", f"product/{second.id}"))

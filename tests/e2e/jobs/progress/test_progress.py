@@ -33,14 +33,12 @@ SUBJECTS = [
         for sdk, via in product(["python", "typescript"], ["guard", "gateway"])
     ),
 ]
-# Each SDK with and without the call, under a lease and in a job. Also an agent, and the gateway.
+# Each SDK, and runs with and without the call, under a lease and in a job. Also an agent, and the gateway.
 IN_CI = (
     "python-loop-job-guard",
     "python-call-lease-guard",
-    "typescript-loop-lease-guard",
     "typescript-call-job-guard",
     "rust-loop-job-guard",
-    "rust-call-lease-guard",
     "python-agent-job-guard",
     "python-loop-lease-gateway",
     "python-call-job-gateway",

@@ -2,9 +2,12 @@
 
 import sys
 
+import pytest
+
 from harness import REPOSITORY
 
 
+@pytest.mark.long
 def test_no_row_is_wrong_and_every_job_ends(spawn, binaries, tmp_path):
     env = {
         "PYTHONPATH": f"{REPOSITORY}/chaos:{REPOSITORY}/tests/e2e",

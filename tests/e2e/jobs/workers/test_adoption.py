@@ -28,6 +28,7 @@ def ship(order):
     return ship
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_write_is_replayed_when_its_step_runs_again(order, ship):
     with pytest.raises(ZeroDivisionError), order.take() as lease:
         lease.step("ship", lambda: ship(lease) / 0)
@@ -37,6 +38,7 @@ def test_write_is_replayed_when_its_step_runs_again(order, ship):
     assert order.effects == ["ship"]
 
 
+@pytest.mark.matrix_except("python-*")
 def test_step_does_not_finish_if_its_client_ignores_a_failure(shop, order, lease, ship):
     with pytest.raises(WriteRejected):
         lease.step("ship", ship, lease, INVALID)
@@ -50,6 +52,7 @@ def test_step_does_not_finish_if_its_client_ignores_a_failure(shop, order, lease
     assert order.effects == ["ship first"]
 
 
+@pytest.mark.matrix_except("typescript-*")
 def test_write_that_the_sdk_refuses_is_not_adopted(order, lease):
     lease.env()
     with pytest.raises(StepError):

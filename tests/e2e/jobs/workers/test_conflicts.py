@@ -62,6 +62,7 @@ def note(new_note):
     return new_note
 
 
+@pytest.mark.matrix_except("python-protected", "rust-transparent")
 @each_service
 def test_function_is_called_again_until_its_write_has_no_conflict(note):
     note.edits = ["second", "third"]
@@ -70,6 +71,7 @@ def test_function_is_called_again_until_its_write_has_no_conflict(note):
     assert (note.text, note.invocations) == ("third+job", 3)
 
 
+@pytest.mark.matrix_except("python-*")
 @guard_in_ci
 def test_step_finishes_if_the_next_call_needs_no_write(note):
     def append_once():
@@ -98,6 +100,7 @@ def test_conflict_is_final_without_a_read_of_the_function(note):
     assert (note.text, note.invocations, error.value.response.status_code) == ("second", 1, 412)
 
 
+@pytest.mark.matrix_except("rust-uses_drafts-protected", "typescript-rerunnable-protected")
 @guard_in_ci
 @pytest.mark.parametrize("remedy", ["uses_drafts", "rerunnable"])
 def test_position_of_a_draft_applies_until_it_runs_again_or_is_declared_unused(note, remedy):
@@ -146,6 +149,7 @@ def test_job_whose_draft_stays_stale_asks_for_a_person(note):
     assert note.order.job["attention"]["cause"] == "stale_step"
 
 
+@pytest.mark.matrix_except("typescript-*")
 @protected_only
 def test_conflict_after_an_approval_gets_a_new_one(note, inbox):  # noqa: F811
     for edit in ("second", None):
@@ -162,6 +166,7 @@ def test_conflict_after_an_approval_gets_a_new_one(note, inbox):  # noqa: F811
     assert note.text == "second+job" and len(inbox.requests()) == 2
 
 
+@pytest.mark.matrix_except("python-*")
 @guard_in_ci
 @pytest.mark.parametrize("fault", first_in_ci("lost response", "lost request", "proxy", "busy", "login"))
 def test_lost_write_is_resent_without_another_call(note, shop, fault):
@@ -215,6 +220,7 @@ def test_write_that_stays_unknown_is_not_repeated(note, shop):
     assert (note.text, note.invocations, len(shop.front.writes)) == ("first+job", 1, 9)
 
 
+@pytest.mark.matrix_except("typescript-*")
 @guard_in_ci
 def test_function_of_a_later_attempt_can_catch_the_earlier_write(note):
     def append_and_fail():
@@ -240,7 +246,9 @@ def create(note, lease, text):
 
 
 @protected_only
-@pytest.mark.matrix_except("*-replay-False-*", "*-not stored-False-*", "*-replay-True-*")
+@pytest.mark.matrix_except(
+    "python-replay-False-protected", "rust-replay-True-protected", "typescript-not stored-False-protected"
+)
 @pytest.mark.parametrize("is_edited", [False, True])
 @pytest.mark.parametrize("retry", ["replay", "not stored", "other request"])
 def test_job_edits_the_row_of_its_lost_creation(new_note, shop, retry, is_edited):

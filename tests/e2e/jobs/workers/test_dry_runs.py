@@ -109,12 +109,14 @@ def attempt(order, stock, inbox):
     return attempt
 
 
+@pytest.mark.matrix_except("python")
 def test_an_approved_write_runs_once_more(order, inbox, attempt):
     inbox.approve()
     assert attempt() == (None, 1)
     assert order.effects == ["air"] and len(inbox.requests()) == 1
 
 
+@pytest.mark.matrix_except("rust")
 def test_a_denied_write_does_not_run_again_but_a_changed_one_asks(approver, order, inbox, attempt):
     approver.deny(inbox.pending()["id"], "too late")
     assert attempt() == attempt() == (ApprovalDenied, 0)
@@ -144,6 +146,7 @@ def test_a_write_asks_again_with_one_dry_run_after_an_edit(stock, order, inbox, 
     assert "data changed" in inbox.requests(state="consumed")[0]["effect"]
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_write_asks_again_for_a_further_held_change(tenant, stock, order, inbox):
     def attempt():
         stock.runs = 0

@@ -21,6 +21,7 @@ def lookups(server):
     return [each for each in server.requests if "Ringfence-Lookup" in each.headers]
 
 
+@pytest.mark.matrix_except("typescript-*")
 @guard_only
 def test_lookup_has_the_credentials_of_a_write_or_of_the_workers_client(shop, order, upstream, driver):
     def authenticate(request):
@@ -48,6 +49,7 @@ def test_lookup_has_the_credentials_of_a_write_or_of_the_workers_client(shop, or
     )
 
 
+@pytest.mark.matrix_except("rust-*")
 @guard_only
 def test_credentials_of_a_write_reach_only_its_origin(shop, order, upstream, driver):
     with order.take() as lease:
@@ -82,6 +84,7 @@ def test_lookups_are_batched(shop, order):
     assert len(lookups(shop.front)) == 2 and order.outcomes == ["done"] * 50 + ["lost"]
 
 
+@pytest.mark.matrix_except("python")
 def test_restore_stops_a_job_until_it_is_redone(
     tenant, client, new_order, postgres, upstream, cleanup, driver
 ):

@@ -67,7 +67,7 @@ def service(order, upstream):
     return Service(order, upstream)
 
 
-@pytest.mark.matrix_except("*response*")
+@pytest.mark.matrix_except("typescript-response-guard")
 @pytest.mark.parametrize("lost", ["request", "response"])
 def test_job_continues_without_repeating_a_write(service, order, lost):
     service.crash_after("reserve", "pay", lost=lost)
@@ -163,6 +163,7 @@ def test_restart_of_the_database_does_not_make_it_another(service, order, shop):
     assert order.effects == ["pay", "ship"]
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_job_writes_nothing_unless_the_database_is_the_same(service, order, shop, eu):
     service.crash_after("reserve", "pay", lost="request")
     for responder, problem in [

@@ -48,6 +48,7 @@ def test_function_that_accepts_its_rejection_finishes(order, condition):
     assert signup.mails == 1 and order.job["state"] == "finished"
 
 
+@pytest.mark.matrix_except("*-typescript")
 def test_function_that_has_found_its_object_waits_for_the_declaration_and_runs_once(order):
     signup = Signup(order)
     for accept in (None, None, [404]):
@@ -59,6 +60,7 @@ def test_function_that_has_found_its_object_waits_for_the_declaration_and_runs_o
     assert signup.mails == 1 and order.job["state"] == "finished"
 
 
+@pytest.mark.matrix_except("*-typescript")
 def test_creation_that_has_lost_a_race_is_drafted_again(shop, order):
     def attempt():
         def draft():
@@ -87,6 +89,7 @@ def test_accept_must_list_rejections(order, lease):
         in_once(order, lease, pytest.fail, accept=[503])
 
 
+@pytest.mark.matrix_except("returns-guard-typescript", "raises-guard-python")
 @pytest.mark.parametrize("error", [WriteRejected, httpx.HTTPStatusError], ids=["returns", "raises"])
 def test_stale_write_is_not_done_and_its_draft_runs_again(shop, order, error):
     def draft():

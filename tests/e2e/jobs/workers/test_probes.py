@@ -80,6 +80,7 @@ def bearer(token):
     return {"Authorization": f"Bearer {token}"}
 
 
+@pytest.mark.matrix_except("rust-token-guard", "typescript-country-guard")
 @pytest.mark.parametrize("route", in_ci(ROUTES, "token", "country"))
 def test_finished_write_is_not_taken_for_lost_and_only_its_selector_is_stored(order, router, relay, route):
     query, headers = ROUTES[route]
@@ -94,6 +95,7 @@ def test_finished_write_is_not_taken_for_lost_and_only_its_selector_is_stored(or
     assert not any(text in recorded for text in (SECRET, "north-of-eu", "cvv", "x-trace-id"))
 
 
+@pytest.mark.matrix_except("rust-token-guard", "typescript-store-guard")
 @pytest.mark.parametrize("route", in_ci(ROUTES, "token", "store"))
 def test_undo_of_an_unknown_write_is_not_skipped(order, router, route):
     def undo():
@@ -111,6 +113,7 @@ def test_undo_of_an_unknown_write_is_not_skipped(order, router, route):
     assert router.shipments == (0, 2)
 
 
+@pytest.mark.matrix_except("typescript-*")
 @pytest.mark.parametrize("route", in_ci(ROUTES, "token"))
 @pytest.mark.parametrize("is_first_in_eu", in_ci([True, False], True))
 def test_retry_is_not_sent_to_another_database(order, router, route, is_first_in_eu):
@@ -122,6 +125,7 @@ def test_retry_is_not_sent_to_another_database(order, router, route, is_first_in
     assert sum(router.shipments) == 1
 
 
+@pytest.mark.matrix_except("python-*")
 def test_route_is_recorded_before_a_worker_can_be_killed(order, router, has):
     # Through the caller's client, a worker probes with a token only after the write.
     route, recorded = ROUTES["token" if has("take without a client") else "store"], []
@@ -129,6 +133,7 @@ def test_route_is_recorded_before_a_worker_can_be_killed(order, router, has):
     assert ["ringfence-selects", ""] in recorded[0]["withheld"]
 
 
+@pytest.mark.matrix_except("python-*")
 def test_one_database_costs_a_few_probes_and_a_later_write_to_another_is_noticed(order, router):
     with suppress(Crash), order.take() as lease:
         for number in range(6):
@@ -140,6 +145,7 @@ def test_one_database_costs_a_few_probes_and_a_later_write_to_another_is_noticed
     assert order.outcomes == ["done"] * 7 and router.shipments == (6, 1)
 
 
+@pytest.mark.matrix_except("rust-*")
 @pytest.mark.parametrize("fault", in_ci(["lost response", "lost request"], "lost response"))
 def test_retry_behind_a_login_can_have_a_new_token_but_not_another_database(order, router, driver, fault):
     router.logs_in = bool
@@ -154,6 +160,7 @@ def test_retry_behind_a_login_can_have_a_new_token_but_not_another_database(orde
     assert router.shipments == (1, 0)
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_renewed_token_after_a_restart_needs_the_remedy_in_its_error(order, router):
     router.fail_to_ship("lost request", "", TOKEN)
     router.rename_guard, renewed = lambda guard: guard + "0", bearer("renewed-eu")
@@ -166,6 +173,7 @@ def test_renewed_token_after_a_restart_needs_the_remedy_in_its_error(order, rout
     assert router.shipments == (0, 1)
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_selector_behind_a_login_is_found_after_the_write(order, router):
     router.logs_in = bool
     with suppress(Crash), order.take() as lease:
@@ -175,6 +183,7 @@ def test_selector_behind_a_login_is_found_after_the_write(order, router):
     assert order.outcomes == ["done"]
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_empty_declaration_sends_no_probes_and_overrules_earlier_ones(order, router):
     router.fail_to_ship("lost request", "", TOKEN)
     with order.take(routing=[]) as lease:
@@ -184,6 +193,7 @@ def test_empty_declaration_sends_no_probes_and_overrules_earlier_ones(order, rou
     assert router.shipments == (1, 0)
 
 
+@pytest.mark.matrix_except("python-*")
 @pytest.mark.parametrize("routing", in_ci([None, []], None))
 def test_step_can_fail_over_to_another_region_of_the_same_database_only(order, router, routing):
     def ship():
@@ -198,6 +208,7 @@ def test_step_can_fail_over_to_another_region_of_the_same_database_only(order, r
     assert router.shipments == (1, 0)
 
 
+@pytest.mark.matrix_except("python-*")
 @needs("take without a client")
 def test_resumed_write_that_no_lookup_can_reach_is_repeated_under_its_key(order, router):
     router.faults.append("lost response")
@@ -210,6 +221,7 @@ def test_resumed_write_that_no_lookup_can_reach_is_repeated_under_its_key(order,
     assert router.shipments == (0, 1)
 
 
+@pytest.mark.matrix_except("typescript-*")
 @pytest.mark.parametrize("fault", ["lost request", pytest.param("lost response", marks=pytest.mark.matrix)])
 def test_single_use_tokens_reach_their_writes_although_the_workers_client_passes_the_login(
     order, router, fault
@@ -227,6 +239,7 @@ def test_single_use_tokens_reach_their_writes_although_the_workers_client_passes
     assert order.effects == ["ship", "bill"]
 
 
+@pytest.mark.matrix_except("typescript-*")
 def test_replicas_with_their_own_ids_are_not_taken_for_several_databases(order, router):
     replicas = itertools.cycle(range(9))
     router.rename_guard = lambda _: f"replica-{next(replicas)}"
@@ -240,6 +253,7 @@ def test_replicas_with_their_own_ids_are_not_taken_for_several_databases(order, 
     assert router.shipments == (2, 0)
 
 
+@pytest.mark.matrix_except("rust-*")
 @pytest.mark.parametrize("kind_of_id", in_ci(["random", "physical copy"], "physical copy"))
 def test_databases_are_told_apart_by_ids_that_stay_different(order, router, kind_of_id):
     prefix = "db.original." if kind_of_id == "physical copy" else ""
@@ -251,6 +265,7 @@ def test_databases_are_told_apart_by_ids_that_stay_different(order, router, kind
     assert router.shipments == (0, 1)
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("kind")
 def test_restore_behind_a_login_is_noticed(tenant, new_order, postgres, upstream, cleanup, eu):
     front, dsn = cleanup.enter_context(closing(MockUpstream())), postgres.create_database()

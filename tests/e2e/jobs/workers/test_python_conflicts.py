@@ -87,6 +87,7 @@ def note(new_note):
     return new_note
 
 
+@pytest.mark.matrix_except("httpx-protected", "httpx2-async-transparent", "requests-protected")
 @each_service
 @each_library
 def test_each_library_resolves_a_conflict_and_resends_a_lost_write(lease, note, shop, library):

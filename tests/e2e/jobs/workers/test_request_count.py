@@ -38,6 +38,7 @@ def requests_of(relay):
     return [each.path.rpartition("/")[2] for each in relay.requests if each.path != "/v1/revocations"]
 
 
+@pytest.mark.matrix_except("python-*")
 def test_five_writes_take_12_requests(order, unassigned, assign_and_take, relay):
     with assign_and_take(unassigned, order.resource) as lease:
         for step in STEPS:
@@ -49,6 +50,7 @@ def test_five_writes_take_12_requests(order, unassigned, assign_and_take, relay)
         assign_and_take(unassigned, order.resource)
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_five_writes_take_12_requests_after_the_one_that_assigns_them(order, relay, client):
     with order.take(url=relay.url) as lease:
         for step in STEPS:
@@ -66,6 +68,7 @@ def test_lost_response_is_replayed(order, unassigned, assign_and_take, relay, pa
     assert (drops, lease.attempt, order.effects) == ([], 1, ["ship"])
 
 
+@pytest.mark.matrix_except("typescript-*")
 def test_worker_waits_for_the_write_set_of_its_own_job(order, assign_and_take, client, pool):
     name = uuid4().hex
     with pytest.raises(ringfence.Conflict):

@@ -16,6 +16,7 @@ from .sdks import needs
 from .shop import INVALID
 
 
+@pytest.mark.matrix_except("guard-python", "explicit-rust")
 def test_history_settles_each_write(shop, order):
     with suppress(Crash), order.take() as lease:
         assert lease.resume().text == "This job has no recorded writes."
@@ -39,6 +40,7 @@ def test_history_settles_each_write(shop, order):
     assert order.effects == ["comment ann", "comment bob", "comment ann"]
 
 
+@pytest.mark.matrix_except("guard-python", "explicit-typescript")
 @needs("resumed keys")
 def test_only_an_immediate_retry_continues_a_lost_write(shop, order):
     with order.take() as lease:
@@ -54,6 +56,7 @@ def test_only_an_immediate_retry_continues_a_lost_write(shop, order):
     assert order.effects == ["pay"] and order.outcomes == ["done"]
 
 
+@pytest.mark.matrix_except("guard-python", "explicit-typescript")
 @needs("resumed keys")
 def test_key_of_an_earlier_attempt_is_refused(order):
     headers = {"Idempotency-Key": order.name}
@@ -67,6 +70,7 @@ def test_key_of_an_earlier_attempt_is_refused(order):
     assert order.effects == ["pay"]
 
 
+@pytest.mark.matrix_except("python-*")
 @guard_only
 @needs("resumed keys")
 def test_reworded_write_under_a_used_key_gets_the_first_response(order, lease):
@@ -75,6 +79,7 @@ def test_reworded_write_under_a_used_key_gets_the_first_response(order, lease):
     assert ids == order.rows.keys()
 
 
+@pytest.mark.matrix_except("typescript-*")
 @guard_only
 def test_job_can_move_from_steps_to_resuming_but_not_back(order):
     with pytest.raises(StepError, match="both"), order.take() as lease:

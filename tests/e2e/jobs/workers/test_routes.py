@@ -104,6 +104,13 @@ def router(upstream, order, eu):
     return Router(upstream, order, eu)
 
 
+@pytest.mark.matrix_except(
+    "python-header-guard",
+    "python-query credential-guard",
+    "typescript-credential-guard",
+    "typescript-query-guard",
+    "rust-declared header-guard",
+)
 @pytest.mark.parametrize("route", ROUTES)
 def test_finished_write_is_not_taken_for_lost_and_no_credential_is_stored(
     order, router, relay, driver, route
@@ -118,6 +125,7 @@ def test_finished_write_is_not_taken_for_lost_and_no_credential_is_stored(
     assert SECRET not in str([each.body for each in relay.requests]) + driver.log
 
 
+@pytest.mark.matrix_except("typescript-*")
 @pytest.mark.parametrize(
     ("fault", "outcome", "route"),
     [
@@ -143,6 +151,7 @@ def test_workers_client_can_supply_the_credential(order, router, credential, out
     assert order.outcomes == [outcome]
 
 
+@pytest.mark.matrix_except("typescript-header-guard", "python-credential-guard")
 @some_routes
 def test_retry_is_not_sent_to_another_database(order, router, route):
     router.fail_to_ship("lost response", *ROUTES[route])
@@ -160,6 +169,7 @@ def test_loss_in_the_second_database_is_found(order, router, eu, route):
             db.execute("DELETE FROM ringfence.operations")
 
 
+@pytest.mark.matrix_except("python-*")
 def test_resumed_job_sees_its_routed_write(order, router):
     router.faults.append("lost response")
     with pytest.raises(OutcomeUnknown), order.take() as lease:
@@ -175,6 +185,9 @@ def refused_key(send, *arguments):
     return re.search(r"Idempotency-Key to (\S+)", str(raised.value))[1]
 
 
+@pytest.mark.matrix_except(
+    "header-typescript-guard", "declared header-python-guard", "credential-typescript-guard"
+)
 @needs("resumed keys")
 @pytest.mark.parametrize("route", ["header", "declared header", "credential"])
 def test_equal_write_on_another_route_is_not_a_retry(order, router, route):
@@ -197,6 +210,7 @@ def test_equal_write_on_another_route_is_not_a_retry(order, router, route):
     assert router.shipments == (1, 1)
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_new_declared_credential_is_accepted_if_its_database_has_the_write(order, router):
     router.needs_credential = True
     router.fail_to_ship("lost response", "", {"Authorization": "Bearer first"})
@@ -209,6 +223,7 @@ def headers_of(attempt):
     return {"Authorization": f"Bearer token-{attempt}", "X-Trace-Id": str(attempt)}
 
 
+@pytest.mark.matrix_except("python-current-guard", "rust-0.1.5-guard")
 @pytest.mark.parametrize("first_sdk", ["current", "0.1.5"])
 def test_retry_after_an_outage_can_have_a_new_token_and_trace_id(request, order, router, upstream, first_sdk):
     router.needs_credential, upstream.default = True, Reply(503)
@@ -222,6 +237,7 @@ def test_retry_after_an_outage_can_have_a_new_token_and_trace_id(request, order,
     assert router.shipments == (0, 1)
 
 
+@pytest.mark.matrix_except("rust-*")
 @pytest.mark.parametrize("route", in_ci(ROUTES, "declared header"))
 def test_route_that_0_1_5_recorded_keeps_a_retry_from_another_database(order, router, released_driver, route):
     router.fail_to_ship("lost response", *ROUTES[route], driver=released_driver)
@@ -247,6 +263,7 @@ def test_single_use_token_reaches_its_write_and_only_routing_values_are_stored(s
     assert order.job["history"][0]["route"] == {"headers": [], "query": ["shard=2"], "withheld": []}
 
 
+@pytest.mark.matrix_except("rust-not_done-guard", "typescript-lost-guard")
 @pytest.mark.parametrize("faults", [["lost response"], []], ids=["not_done", "lost"])
 def test_resumed_write_that_a_lookup_has_missed_is_not_applied_twice(order, router, faults):
     """The credential is not declared, so the second attempt looks in the wrong database."""
@@ -268,6 +285,7 @@ def test_resumed_write_that_a_lookup_has_missed_is_not_applied_twice(order, rout
     assert router.shipments == (0, 2)
 
 
+@pytest.mark.matrix_except("rust-start-other-guard", "rust-stop-start-guard")
 @pytest.mark.parametrize(("action", "name"), [("start", "other"), ("stop", "start")])
 def test_other_resumed_write_is_new_and_the_history_keeps_its_order(order, router, action, name):
     router.faults.append("lost request")
@@ -282,6 +300,7 @@ def test_other_resumed_write_is_new_and_the_history_keeps_its_order(order, route
     assert order.outcomes == ["not_done", "done", "done"]
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_one_database_settles_writes_without_their_token_after_a_restart(shop, order, router, upstream):
     def restarted(request):
         reply = router.respond(request)

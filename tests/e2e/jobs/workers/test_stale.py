@@ -58,6 +58,7 @@ def rejected(driver):
     return rejected
 
 
+@pytest.mark.matrix_except("python-guard", "rust-transparent")
 @with_reads
 def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     with order.take() as lease:
@@ -69,6 +70,7 @@ def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     assert note.text == "first+job"
 
 
+@pytest.mark.matrix_except("python-transparent", "typescript-guard", "rust-guard")
 @with_reads
 def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note, rejected):
     with order.take() as lease:
@@ -91,7 +93,7 @@ def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note,
     assert note.text == "edited+job"
 
 
-@pytest.mark.matrix_except("*-same attempt-guard", "*-next attempt-transparent")
+@pytest.mark.matrix_except("python-same attempt-guard", "rust-next attempt-transparent")
 @pytest.mark.parametrize("retry", ["same attempt", "next attempt"])
 @with_reads
 def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected, retry):
@@ -112,6 +114,7 @@ def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected,
     assert note.text == "edited+job"
 
 
+@pytest.mark.matrix_except("python-guard", "rust-transparent")
 @with_reads
 def test_advice_is_logged_if_the_function_raises(order, note, driver):
     with order.take() as lease:
@@ -123,6 +126,7 @@ def test_advice_is_logged_if_the_function_raises(order, note, driver):
     assert "draft --again" in driver.log
 
 
+@pytest.mark.matrix_except("python-guard", "rust-transparent")
 def test_step_that_has_written_is_never_reset(order, note):
     def first_save():
         note.save(lease, note.draft(lease))
@@ -139,6 +143,7 @@ def test_step_that_has_written_is_never_reset(order, note):
     assert order.effects == ["note first", "note first+job", "note edited", "note edited+job"]
 
 
+@pytest.mark.matrix_except("python-guard", "rust-transparent")
 def test_job_that_drafts_afresh_passes_after_replaying_a_write(order, note):
     with order.take() as lease:
         lease.step("first", lambda: note.save(lease, note.draft(lease)) or "saved")

@@ -39,6 +39,7 @@ def test_write_needs_a_step_of_its_own_job(shop, new_order, order, lease):
     assert order.effects == other.effects == []
 
 
+@pytest.mark.matrix_except("guard-python", "explicit-rust")
 def test_step_finishes_only_if_its_write_is_confirmed(shop, order, lease):
 
     def ignore_errors(text=""):
@@ -123,6 +124,7 @@ def test_gateways_internal_error_lets_no_other_write_stand_in(shop, order, lease
     assert order.effects == ["card"]
 
 
+@pytest.mark.matrix_except("rust-*")
 @guard_only
 def test_spent_key_is_replaced_once(shop, order, lease):
     spent = Reply(
@@ -163,6 +165,7 @@ def test_write_stays_in_the_write_set(shop, order, lease):
     assert shop.rows(f"{order.name}-other") == {}
 
 
+@pytest.mark.matrix_except("typescript-*")
 @with_reads
 @gateway_only
 def test_gateway_reads_are_free(shop, order, lease):
@@ -182,6 +185,7 @@ def test_gateway_reads_are_free(shop, order, lease):
     assert order.effects == ["comment hello"]
 
 
+@pytest.mark.matrix_except("python-*")
 @gateway_only
 def test_reworded_request_replaces_one_that_awaits_approval(tenant, approver, order, lease):
     tenant.set_rules({"scope": order.resource, "approval": "per_operation"})
@@ -208,6 +212,7 @@ def test_reworded_request_does_not_replace_one_of_unknown_outcome(shop, order, l
     assert order.effects == ["ship first"]
 
 
+@pytest.mark.matrix_except("typescript-*")
 @guard_only
 @needs("once")
 def test_run_once_call_is_the_one_write_of_its_step(order):
