@@ -3,6 +3,8 @@
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
 
+import pytest
+
 from approvals.rules.tenant import Tenant
 from harness import wait_until
 from operating.capacity.history import ENOUGH_TO_ARCHIVE, FILLER, finish_many
@@ -23,6 +25,7 @@ def fill_a_segment_of_each_journal(tenant, node):
     wait_until("the archive has a full segment", lambda: len(segments(node, "archive")) > 1)
 
 
+@pytest.mark.long
 def test_records_exports_and_replays_are_the_same_after_compression(make_cluster, tmp_path):
     cluster = make_cluster(1)
     [node], tenant = cluster.nodes, Tenant(cluster)

@@ -20,6 +20,7 @@ STEP: dict[str, Any] = {
 }
 
 
+@pytest.mark.long
 def test_inbox(open_console, tenant):
     run, closed = pending(tenant, command={"artifact": "1.4.2", "replicas": 12, "canary": False})
     run.api.call("DELETE", f"/v1/leases/{run.lease['id']}")

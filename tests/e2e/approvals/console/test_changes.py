@@ -152,6 +152,7 @@ def test_an_allowance_covers_the_request_and_the_next_writes(open_console, tenan
     assert [result(put(agent, name=name)) for name in "bcd"] == [200, 200, PENDING]
 
 
+@pytest.mark.matrix
 def test_a_runs_page_lists_the_same_changes_as_the_cli(open_console, tenant, start, notes):
     tenant.set_rules({"scope": "notes/team/locked", "deny": True}, EACH | {"scope": "notes/team/budget"})
     agent = start("warn")
@@ -198,6 +199,7 @@ def test_an_approver_learns_that_a_runs_reads_are_missing(open_console, tenant):
     expect(page.get_by_text("you cannot read this run's journal")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_the_timeline_shows_the_read_and_the_change_behind_each_conflict(open_console, start, notes):
     agent = start("warn")
     rival = agent.other(None, name="rival")

@@ -51,6 +51,7 @@ def test_a_cancellation_is_announced_and_attributed(tenant, open_console, cleanu
     expect(notice).to_contain_text(HOSTILE_SHOWN)
 
 
+@pytest.mark.matrix
 def test_a_revocation_that_spares_the_job_announces_no_cancellation(tenant, open_console):
     job, worker = half_done(tenant)
     namesake = holder(tenant, "ship-7", "orders/7").lease
@@ -78,6 +79,7 @@ def test_a_viewer_without_the_journal_sees_the_reason_of_a_cancellation(tenant, 
     expect(page.locator("#content .notice")).to_contain_text("The job was canceled: wrong order. To see who")
 
 
+@pytest.mark.matrix
 def test_a_resolution_records_the_result_as_it_was_typed(tenant, open_console):
     operation = unknown(tenant)
     page = open_console(f"/ui/operations/{operation['id']}", "approver")

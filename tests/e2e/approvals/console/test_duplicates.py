@@ -67,6 +67,7 @@ def test_a_second_key_through_the_gateway_is_reported(make_agent, upstream, tena
     expect(page).to_have_url(re.compile(f"/ui/operations/{operation_id(second)}$"))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("claimed", first_in_ci(None, A, B))
 def test_a_second_key_at_a_guard_is_found_by_its_receipts(tenant, make_service, postgres, visit, claimed):
     options = ("--tenant", tenant.name, "--token", tenant.target.token)
@@ -141,6 +142,7 @@ def test_keys_that_only_receipts_name_are_compared(tenant, visit):
         expect_verdict(visit("key", key), TWICE, "repeated")
 
 
+@pytest.mark.matrix
 def test_a_second_key_that_had_no_effect_is_not_a_duplicate(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     first = start_charge(run, A)

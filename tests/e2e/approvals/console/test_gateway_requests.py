@@ -152,6 +152,7 @@ def test_a_text_body_keeps_its_lines(review, make_agent):
     assert part(card, "Body").locator("pre").text_content() == f"first\n{MARKUP}{ESCAPED}"
 
 
+@pytest.mark.matrix
 def test_ssh_shows_the_host_account_and_command_line(review, request_ssh):
     card = review(request_ssh({"from": "/srv/r1", "to": "/srv/old"}))
     expect(card.locator(".effect")).to_contain_text(re.compile("mv /srv/r1 /srv/old.* as root"))

@@ -38,6 +38,7 @@ def test_a_job_whose_lease_omits_delete_asks_once(inventory):
     assert inventory.attempt(inventory.resume(job), BULK) == [] and inventory.value(PORTS) == 0
 
 
+@pytest.mark.matrix
 def test_a_route_without_a_summary_names_its_resources(inventory):
     job, write = inventory.assign("plain", actions=["post"]), replace(BULK, path="/plain/devices")
     assert inventory.attempt(job, write) and inventory.value(PORTS) == 48

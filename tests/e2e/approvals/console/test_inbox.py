@@ -79,6 +79,7 @@ def test_an_operation_cannot_pose_as_an_admission(open_console, tenant):
     expect(card.get_by_role("heading")).to_have_text(f"admit {RELEASE}")
 
 
+@pytest.mark.matrix
 def test_only_what_competes_for_the_resource_is_a_conflict(open_console, tenant):
     tenant.set_rules(GATED)
     job = assign(tenant, "roll-out", RELEASE)

@@ -16,6 +16,7 @@ def rows(page, table):
     return page.locator(f'table[aria-label="{table}"] tbody tr')
 
 
+@pytest.mark.long
 def test_a_job_shows_its_attempts_and_history(tenant, open_console):
     earlier = assign(tenant, HOSTILE, ORDER)
     first = Worker(tenant, earlier)
@@ -98,6 +99,7 @@ def test_a_full_history_is_paged_and_filtered(tenant, open_console):
     expect(names).to_have_text(["row-19999"])
 
 
+@pytest.mark.matrix
 def test_paused_and_stuck_jobs_are_listed_with_their_cause(tenant, open_console):
     Worker(tenant, assign(tenant, "waits")).release("pause")
     expire_half_done(tenant, "abandoned")
@@ -162,6 +164,7 @@ def test_a_job_shows_what_it_waits_for_and_what_it_has_not_applied(tenant, open_
     expect(rows(page, "Tool calls that were not applied")).to_contain_text(["Call of refund"])
 
 
+@pytest.mark.matrix
 def test_a_finished_job_lists_the_calls_that_it_has_left_undone(tenant, open_console):
     denied = {"tool": "refund", "arguments": HOSTILE, "state": "denied", "reason": HOSTILE}
     unknown = {"tool": "notify", "arguments": "{}", "state": "newer_state"}
@@ -259,6 +262,7 @@ def test_a_step_runs_again_only_as_the_person_has_seen_it(tenant, open_console):
     assert Worker(tenant, job).begin("pay")["result"] is None
 
 
+@pytest.mark.matrix
 def test_a_write_that_a_freeze_holds_back_is_waiting_until_its_worker_ends(tenant, open_console):
     job = assign(tenant, "ship")
     worker = Worker(tenant, job)

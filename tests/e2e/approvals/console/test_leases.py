@@ -25,6 +25,7 @@ def confirm(page, label, reason):
     expect(dialog).to_have_count(0)
 
 
+@pytest.mark.long
 def test_tree_expands_by_keyboard_searches_and_pages(tenant, open_console):
     bulk = Run(tenant, name="importer")
     write_set = [{"scope": f"orders/eu/{number:03}", "mode": "shared"} for number in range(120)]
@@ -88,6 +89,7 @@ def test_a_root_blocker_links_to_the_approval_that_it_waits_for(tenant, open_con
     expect(page.locator(".blocker")).to_contain_text("Root blocker")
 
 
+@pytest.mark.matrix
 def test_root_blocker_is_the_holder_that_waits_for_nothing(tenant, open_console, cleanup):
     deployer = holder(tenant, "deployer", RELEASE)
     for name in ("hotfix", "canary"):
@@ -162,6 +164,7 @@ def test_break_glass_names_the_holders_and_can_be_released(tenant, open_console)
     assert read_lease(tenant, {"id": record["lease"]})["reason"] == "released"
 
 
+@pytest.mark.matrix
 def test_a_freeze_of_a_scope_or_of_everything_is_shown_until_it_is_lifted(tenant, open_console):
     _, operation = pending(tenant)
     page = open_console("/ui/leases", "approver")
@@ -208,6 +211,7 @@ def test_unavailable_lease_points_to_the_journal(cluster, open_console):
     expect(page.get_by_role("heading", name="Activity")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_waiter_with_only_a_pool_is_shown_on_every_page(tenant, open_console, cleanup):
     members = ["staging/a", "staging/b"]
     holders = [holder(tenant, f"agent-{number}", scope) for number, scope in enumerate(members)]
@@ -229,6 +233,7 @@ def test_waiter_with_only_a_pool_is_shown_on_every_page(tenant, open_console, cl
     expect(page.locator("#content")).to_contain_text("Chosen from the pool")
 
 
+@pytest.mark.matrix
 def test_a_request_for_several_members_shows_their_number_and_those_that_it_skips(
     tenant, open_console, cleanup
 ):

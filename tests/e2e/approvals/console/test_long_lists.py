@@ -11,6 +11,7 @@ from .scenarios import approval_page, button, pending, region
 from .tab import navigate, refresh
 
 
+@pytest.mark.matrix
 def test_a_long_queue_is_counted_and_its_emptied_page_is_left(tenant, open_console, cleanup):
     holder(tenant, "holder", ORDER)
     crowd(tenant, ORDER, 100, cleanup)

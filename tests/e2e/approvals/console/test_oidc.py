@@ -207,6 +207,7 @@ def test_revoking_a_token_of_the_person_ends_the_session(sso, visitor):
     assert visitor.get("/v1/summary").status_code == 401
 
 
+@pytest.mark.matrix
 def test_a_public_client_with_other_claims_recovers_from_provider_outages(
     make_cluster, visit, cleanup, tmp_path
 ):

@@ -51,6 +51,7 @@ def test_the_root_of_a_chain_is_the_one_that_the_cli_names(tenant, open_console,
     expect(definition(page.get_by_role("dialog"), "Scopes").get_by_role("link")).to_have_text(held)
 
 
+@pytest.mark.matrix
 def test_a_members_queue_has_the_waiters_of_its_pool_and_can_be_shown_in_full(tenant, open_console, cleanup):
     members = ["staging/a", "staging/b"]
     for member in members:
@@ -177,6 +178,7 @@ def test_a_denied_job_is_stuck_and_links_to_its_denial(tenant, open_console):
     expect(page.locator('[data-label="Rule"]')).to_have_text(["rules[0]"])
 
 
+@pytest.mark.matrix
 def test_a_cancel_and_a_revocation_are_shown_as_such(tenant, open_console):
     run, operation = pending(tenant)
     approver = tenant.approve(operation)["approved_by"]
@@ -194,6 +196,7 @@ def test_a_cancel_and_a_revocation_are_shown_as_such(tenant, open_console):
     expect(region(page, "Runs").locator(".badge")).to_have_text("Revoked")
 
 
+@pytest.mark.matrix
 def test_a_waiter_shows_the_lock_delay_that_it_waits_for(tenant, open_console, cleanup):
     lost = holder(tenant, "crashed", INVOICE, lock_delay_ms=60_000).lease
     tenant.admin.call("POST", f"/v1/leases/{lost['id']}/revoke", {"fence": lost["fence"], "reason": "hung"})

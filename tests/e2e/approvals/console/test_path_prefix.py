@@ -31,6 +31,7 @@ def serve(make_cluster, cleanup):
     return serve
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "strips", [True, pytest.param(False, marks=pytest.mark.matrix)], ids=["stripped", "kept"]
 )

@@ -2,6 +2,7 @@
 
 from urllib.parse import urlencode
 
+import pytest
 from playwright.sync_api import expect
 
 from .browser import PHONE, sign_in_code
@@ -54,6 +55,7 @@ def test_sign_in_continues_only_to_console_pages(open_console, upstream):
         expect(page).to_have_url("/ui")
 
 
+@pytest.mark.matrix
 def test_revoking_the_token_ends_the_session(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver", fresh=True)

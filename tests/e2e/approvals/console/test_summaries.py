@@ -61,7 +61,7 @@ def title(page):
     return page.get_by_role("heading", level=1)
 
 
-@pytest.mark.matrix_except("job")
+@pytest.mark.long
 @pytest.mark.parametrize("way", WAYS)
 def test_a_price_shows_the_product_and_what_it_costs_now(review, way):
     write = Write("PUT", "/products/1", {"cents": 9})
@@ -151,6 +151,7 @@ def test_the_gateway_asks_a_person_only_for_a_refund_over_100(inventory, review)
     assert (inventory.value("SELECT refunded FROM payment"), inventory.approvals()) == (201, earlier)
 
 
+@pytest.mark.matrix
 def test_a_call_that_is_sent_again_after_a_denial_mentions_it(inventory, open_console):
     def new_request(agent):
         def pending():

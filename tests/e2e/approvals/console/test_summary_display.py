@@ -69,6 +69,7 @@ def test_a_summary_says_what_it_leaves_out(show):
     )
 
 
+@pytest.mark.matrix
 def test_one_other_change_stands_out_among_many_equal_ones(show):
     rows = [update(f"Cable {number}", REPRICED) for number in range(40)]
     rows[30] = update("Server", REPRICED | {"old": "900000"})
@@ -81,6 +82,7 @@ def test_one_other_change_stands_out_among_many_equal_ones(show):
     expect(groups.last.get_by_role("listitem").filter(has_text="Cable")).to_have_count(39)
 
 
+@pytest.mark.matrix
 def test_a_covered_scope_is_named_unless_it_is_a_listed_row(show):
     row = update("Widget", REPRICED) | {"resource": "product/1"}
     covers = definition(show(summary=summary_of(row), covers=["port/**", "product/1"]), "Also covers")
@@ -102,6 +104,7 @@ def test_every_part_of_a_summary_stays_text(show):
     assert not set(INVISIBLE) & set(card.page.locator("html").text_content())
 
 
+@pytest.mark.matrix
 def test_a_malformed_summary_is_shown_as_it_is(show):
     for summary in (
         "text",
@@ -144,6 +147,7 @@ def test_a_request_cannot_be_approved_before_its_summary_is_shown(open_console, 
     expect(page.get_by_role("dialog").locator(".value")).to_have_text(["100", "9"])
 
 
+@pytest.mark.matrix
 def test_a_request_has_no_empty_fields_and_explains_the_last_change(open_console, tenant):
     tenant.set_rules({"scope": RELEASE, "approval": "per_operation"})
     earlier, run = Run(tenant, name="hotfix"), Run(tenant).acquire()
@@ -185,6 +189,7 @@ def test_a_value_that_is_not_bound_is_marked(show):
     expect(card.locator(".notice")).to_contain_text("All rows and values can still differ")
 
 
+@pytest.mark.matrix
 def test_a_summary_comes_with_the_rest_of_its_effect(open_console, tenant):
     _, operation = pending(tenant)
     page = open_console("/ui/runs", "approver")

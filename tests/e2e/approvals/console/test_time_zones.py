@@ -30,6 +30,7 @@ def test_a_time_names_its_zone(open_console, tenant, zone, minutes, name):
     expect(page.locator(".time-zone")).to_have_text(f"Times in {name}")
 
 
+@pytest.mark.matrix
 def test_a_runs_page_has_each_event_once_in_words_and_in_the_viewers_zone(open_console, tenant, cleanup):
     first, run = holder(tenant, "first", ORDER), Run(tenant, name="second")
     enqueue(tenant, run, ORDER, cleanup)

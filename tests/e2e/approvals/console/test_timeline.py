@@ -143,6 +143,7 @@ def test_timeline_loads_older_records_and_follows_new_ones(tenant, open_console)
     expect(page.locator(".bar-end")).to_have_text(["released", "released"])
 
 
+@pytest.mark.matrix
 def test_a_members_timeline_has_each_wait_for_its_pool(tenant, open_console, cleanup):
     members = ["gpu/a", "gpu/b"]
     first, second = (holder(tenant, name, member) for name, member in zip("AB", members, strict=True))

@@ -187,6 +187,7 @@ def test_a_settled_write_is_not_described_as_blocking(open_console, start, upstr
     expect_no_blocking(writes)
 
 
+@pytest.mark.matrix
 def test_an_unknown_write_shows_when_it_settles(open_console, start, upstream):
     agent = start("settle_ms = 600000")("agent")
     upstream.script(DROP)

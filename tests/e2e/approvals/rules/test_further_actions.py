@@ -153,6 +153,7 @@ def bank(service):
     return bank
 
 
+@pytest.mark.matrix_except("python")
 def test_only_a_large_transfer_needs_approval(bank):
     assert (bank.transfer("bob", 100), bank.approved) == (None, [])
     assert (bank.transfer("bob", 101), bank.approved) == (None, [(["large_transfer"], ["account/bob"])])
@@ -160,17 +161,20 @@ def test_only_a_large_transfer_needs_approval(bank):
     assert bank.balances() == {"ann": -201, "bob": 201}
 
 
+@pytest.mark.matrix_except("typescript")
 def test_rule_on_the_other_account_causes_the_request(bank):
     assert (bank.transfer("vip", 1), bank.approved) == (None, [(None, ["account/vip"])])
     assert "account/vip" in bank.effect
     assert bank.balances() == {"ann": -1, "vip": 1}
 
 
+@pytest.mark.matrix_except("typescript")
 def test_approved_delete_covers_its_cascade(bank):
     assert (bank.job(DEVICES, "DELETE", "/devices/edge"), bank.approved) == (None, [(None, ["port/**"])])
     assert bank.ports() == ["uplink"]
 
 
+@pytest.mark.matrix_except("python")
 def test_an_approved_route_asks_again_for_an_undeclared_cascade(bank):
     assert bank.job(DEVICES, "DELETE", "/undeclared/edge") is None
     assert bank.approved == [(None, None), (None, ["port/a", "port/b"])]
@@ -205,6 +209,7 @@ def test_denial_of_a_covered_row_holds(bank):
     assert (bank.balances(), bank.ports()) == ({}, ["a", "b", "uplink"])
 
 
+@pytest.mark.matrix_except("typescript")
 def test_gateway_asks_for_what_the_guard_names(bank, binaries, tmp_path, cleanup):
     tenant = bank.tenant
     draft = binaries.cli("gateway", "init", "--guarded", "--name=bank", "--upstream-url", bank.url).stdout

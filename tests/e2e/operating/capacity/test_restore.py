@@ -58,6 +58,7 @@ def test_results_survive_two_restores_with_new_audit_keys(history):
         source = node
 
 
+@pytest.mark.matrix
 def test_restored_archive_grows_and_reaches_a_new_member(evicted):
     node = evicted.cluster.new_node()
     restore(node, back_up(evicted, evicted.node), *by_config(node))

@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from harness import wait_until
 
 from .deployment import SLOW_TIMERS_ENV, DeployedNode
@@ -96,6 +98,7 @@ def test_a_wrong_token(deployment):
     assert any(each["status"] == "fail" and "token" in each["message"] + each["next"] for each in found)
 
 
+@pytest.mark.matrix
 def test_a_replaced_node_in_a_tenants_profile(make_deployment, cleanup, tmp_path):
     deployment = make_deployment().start(SLOW_TIMERS_ENV)
     profile = deployment.create_tenant(tmp_path / "tenant")

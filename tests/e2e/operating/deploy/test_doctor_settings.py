@@ -62,6 +62,7 @@ def test_a_node_without_the_webhooks_fails_until_it_has_them(make_cluster, make_
     assert hashes(cluster, "webhooks") == [second] * 3
 
 
+@pytest.mark.matrix
 def test_the_content_of_a_secret_file_counts_but_not_its_path(make_cluster, make_receiver, tmp_path):
     pager = make_receiver("pager")
     cluster = make_cluster(config=SLOW_TIMERS | {"webhooks": [pager.config()]}, start=False)
@@ -77,6 +78,7 @@ def test_the_content_of_a_secret_file_counts_but_not_its_path(make_cluster, make
     wait_until("a stopped node is left out", lambda: not differing(cluster), 30)
 
 
+@pytest.mark.matrix
 def test_other_differing_sections_are_warnings(make_cluster):
     cluster, unused = make_cluster(config=SLOW_TIMERS, start=False), f"http://127.0.0.1:{reserve_port()}"
     groups = [{"group": "sre", "tenant": "default", "roles": ["admin"]}]
@@ -94,6 +96,7 @@ def test_other_differing_sections_are_warnings(make_cluster):
     assert all(len(set(hashes(cluster, section))) == 2 for section in expected)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", in_ci([1, 3], 3))
 def test_four_of_five_webhooks_fail(make_cluster, make_receiver, size):
     working, *failing = receivers = [make_receiver(name) for name in ("chat", "crm", "mail", "pager", "siem")]

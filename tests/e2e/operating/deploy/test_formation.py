@@ -48,6 +48,7 @@ def test_a_single_node_needs_the_flag(make_deployment):
     node.start("--bootstrap").wait_ready()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("wiped_id", [1, pytest.param(3, marks=pytest.mark.matrix)])
 def test_a_wiped_node_forms_no_cluster(make_deployment, tmp_path, wiped_id):
     deployment = make_deployment().start()
@@ -113,6 +114,7 @@ def test_a_target_rejects_a_cluster_formed_again(make_deployment, binaries, upst
     assert service.get("/v1/notification-policies/second").status_code == httpx.codes.NOT_FOUND
 
 
+@pytest.mark.matrix
 def test_a_restored_node_keeps_the_cluster_id(make_deployment, tmp_path):
     deployment = make_deployment().start()
     cluster_id = deployment.jwks()["cluster"]

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from harness import wait_until
 
 from .network import WORKSTATION
@@ -26,6 +28,7 @@ def deploy(network, *hosts):
     return node
 
 
+@pytest.mark.matrix
 def test_a_name_that_does_not_resolve(network):
     node = deploy(network, "a.example", "misspelled.example")
     wait_until(

@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from docs.pages import blocks
 from harness import wait_until
 
@@ -55,6 +57,7 @@ def test_from_nothing_to_a_failover(network):
     assert not [host for host in HOSTS if list(network.home(host).rglob("ca-key.pem"))]
 
 
+@pytest.mark.matrix
 def test_the_hand_written_configuration_forms_a_cluster(network):
     [template] = blocks("operating/deploy.md", "toml")
     network.run(WORKSTATION, blocks("operating/deploy.md", "sh")[-1])

@@ -60,6 +60,7 @@ def test_only_the_operator_creates_a_tenant(deployment, profile, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.matrix
 def test_tenant_create_waits_for_the_cluster(make_deployment, binaries, spawn, tmp_path):
     deployment = make_deployment(size=2)
     arguments = ["--cluster-dir", deployment.client, "tenant", "create", "early", "--dir", tmp_path / "early"]

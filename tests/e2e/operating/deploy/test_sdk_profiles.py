@@ -56,12 +56,14 @@ def test_a_profile_is_enough(run):
     assert run().startswith("fence ")
 
 
+@pytest.mark.matrix_except("typescript")
 def test_files_saved_on_windows_are_read(run, copy):
     for file in [copy / "profile.json", copy / "orchestrator.token"]:
         file.write_text(file.read_text().strip() + "\n", encoding="utf-8-sig", newline="\r\n")
     assert run().startswith("fence ")
 
 
+@pytest.mark.matrix_except("python")
 def test_variables_win(run, copy, profile, deployment):
     for name in ["ca.pem", "profile.json", "orchestrator.token"]:
         (copy / name).write_text("")
@@ -74,6 +76,7 @@ def test_variables_win(run, copy, profile, deployment):
     assert output.startswith("fence ")
 
 
+@pytest.mark.matrix_except("python-orchestrator*", "typescript-profile*")
 @pytest.mark.parametrize(
     ("name", "text"),
     [

@@ -85,6 +85,7 @@ def test_one_trace_spans_the_gateway_the_node_and_the_upstream(start, collector,
     assert [text for text in private if text.encode() in exported] == []
 
 
+@pytest.mark.matrix
 def test_queued_spans_are_exported_on_sigterm(start, collector):
     endpoint = f"{collector.url}/v1/traces"
     system = start({"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": endpoint, "OTEL_BSP_SCHEDULE_DELAY": "600000"})
@@ -116,6 +117,7 @@ def test_export_can_be_turned_off(start, collector, variable, value, exports):
     assert len({span.service for span in collector.spans(trace)}) == (2 if exports else 0)
 
 
+@pytest.mark.matrix
 def test_a_malformed_tracestate_does_not_break_the_trace(start, collector, upstream):
     system = start({"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url} | PROMPT)
     trace = system.write(tracestate="not a list")

@@ -16,6 +16,7 @@ def warns_of_a_clock(messages):
     return bool(re.search(r"(?m)^warning:.*\bclock\b", messages))
 
 
+@pytest.mark.matrix
 @SOURCES
 @cases("is_corrected", True, False)
 def test_a_clock_that_was_ahead_prevents_no_restore(own, clock, backup, source, is_corrected):
@@ -30,6 +31,7 @@ def test_a_clock_that_was_ahead_prevents_no_restore(own, clock, backup, source, 
     assert [warns_of_a_clock(each) for each in (messages, restored)] == [not is_corrected] * 2
 
 
+@pytest.mark.matrix
 @cases("history", "plain", "fences ahead of the clock")
 def test_fences_increase_over_repeated_restores(own, node, clock, backup, tmp_path, history):
     node.env |= clock.env
@@ -154,6 +156,7 @@ def test_backups_with_future_names_do_not_displace_recent_ones(cluster, binaries
     assert {first, rotate(0)} == set(tmp_path.iterdir())
 
 
+@pytest.mark.matrix
 def test_a_backup_dated_in_the_past_does_not_lift_fences_above_the_next_restore(
     own, node, clock, backup, tmp_path
 ):

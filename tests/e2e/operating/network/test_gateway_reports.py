@@ -3,6 +3,8 @@
 import json
 from contextlib import closing
 
+import pytest
+
 from approvals.rules.tenant import Run, Tenant, outcome
 from gateway.http_support import APPROVAL, PENDING, SECRET, TICKET, TICKETS, result, tracker_config
 from gateway.real.sshd import KeyPair
@@ -172,6 +174,7 @@ def test_upstreams_are_described_and_follow_a_reload(
     assert {"protocol": "mcp", "routes": 3}.items() <= found["notes"].items()
 
 
+@pytest.mark.long
 def test_every_node_lists_all_replicas_until_one_falls_silent(make_cluster, make_agent):
     cluster = make_cluster(config=SLOW_TIMERS)
     tenant = Tenant(cluster)

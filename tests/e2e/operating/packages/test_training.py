@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from harness import REPOSITORY
 from harness.process import environment
 
@@ -18,6 +20,7 @@ def train(directory, script):
     return subprocess.run(command, env=environment(env), capture_output=True, text=True)
 
 
+@pytest.mark.matrix
 def test_every_load_runs_and_every_process_gets_the_profile_path(tmp_path, binaries):
     result = train(tmp_path, f'echo "$1" >>"$LLVM_PROFILE_FILE"; exec "{binaries.ringfence}" "$@"')
     assert (result.returncode, result.stderr) == (0, ""), result.stdout

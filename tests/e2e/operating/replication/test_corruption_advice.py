@@ -19,6 +19,7 @@ def flip_middle_bytes(file):
     file.write_bytes(data)
 
 
+@pytest.mark.matrix_except("log")
 @pytest.mark.parametrize(
     ("corrupt", "pattern"),
     [

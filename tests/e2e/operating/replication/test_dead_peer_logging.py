@@ -13,6 +13,7 @@ def warnings(log):
     return [line for line in log.splitlines() if re.search(r"\b(WARN|ERROR)\b", line)]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("until_summary", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_dead_peer_causes_few_warnings(make_cluster, until_summary):
     cluster = make_cluster(config={"raft.election_ms": 600})

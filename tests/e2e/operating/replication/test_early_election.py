@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from harness import holds_for, wait_until
 
 EARLY_ELECTION = "the leader's process has exited"
@@ -44,6 +46,7 @@ def test_connection_resets_start_no_election(make_cluster):
     assert not any(EARLY_ELECTION in node.log for node in cluster.nodes)
 
 
+@pytest.mark.matrix
 def test_follower_that_alone_finds_the_leader_dead_starts_no_election(make_cluster):
     cluster = make_cluster(config=PATIENT, proxied=True)
     leader, follower = cluster.leader(), cluster.followers()[0]

@@ -53,6 +53,7 @@ def assert_catches_up(cluster, follower, backlog_bytes):
 
 
 # Each backlog exceeds the 4 MiB socket buffer, which the kernel delivers even after the sender times out.
+@pytest.mark.matrix
 @backlogs((55, 16), (30, 2), (200, 100))
 def test_follower_catches_up_from_the_log(make_cluster, count, mbit_per_s):
     cluster, follower = start_cluster(make_cluster)
