@@ -36,6 +36,7 @@ PROTECTIONS = """SELECT to_jsonb(known) - 'layout' - 'columns_since'
     FROM ringfence.protected_tables AS known ORDER BY number"""
 
 
+@pytest.mark.matrix_except("owner")
 @pytest.mark.parametrize("upgrader", [None, "owner", pytest.param("administrator", marks=pytest.mark.matrix)])
 def test_administrator_can_leave_the_role_of_the_owner(empty, superuser, upgrader):
     role = f"admin_{uuid.uuid4().hex}"

@@ -65,6 +65,7 @@ def unbound(summary):
     ]
 
 
+@pytest.mark.matrix_except("unique account", "update")
 @pytest.mark.parametrize(
     ("handler", "edit", "column"),
     [
@@ -102,6 +103,7 @@ def test_a_value_from_another_row_is_bound(inventory, handler, edit, column):
     assert problem_after(inventory, handler, edit) == f"the column {column} differs from the summary"
 
 
+@pytest.mark.matrix
 def test_a_foreign_key_to_a_row_that_the_write_updates_is_bound(inventory):
     handler = f"UPDATE suppliers SET cents = cents + 1; {PAY.format('supplier', 'id')}"
     chooses = "CREATE OR REPLACE VIEW choice AS SELECT {} AS id"
@@ -110,6 +112,7 @@ def test_a_foreign_key_to_a_row_that_the_write_updates_is_bound(inventory):
     assert "the column supplier of" in problem_after(inventory, handler, chooses.format(2))
 
 
+@pytest.mark.matrix_except("resources-70", "parts-2")
 @pytest.mark.parametrize("rows", [2, 70])
 @pytest.mark.parametrize(
     ("table", "fill", "change"),
@@ -134,6 +137,7 @@ def test_one_approved_row_does_not_stand_for_two(inventory):
     assert inventory.run(attempt, insert.format(900, 1))["outcome"] == OK
 
 
+@pytest.mark.matrix_except("51")
 @pytest.mark.parametrize("rows", [51, 501])
 def test_values_are_bound_in_any_number_of_rows(inventory, rows):
     inventory.database.execute(f"INSERT INTO devices (id) SELECT generate_series(4, {rows})")
@@ -141,6 +145,7 @@ def test_values_are_bound_in_any_number_of_rows(inventory, rows):
     assert "the column cents of" in problem_after(inventory, handler, CHOOSE_OTHER)
 
 
+@pytest.mark.matrix_except("text-account")
 @pytest.mark.parametrize(
     ("definition", "copied"),
     [
@@ -172,6 +177,7 @@ def test_new_rows_cannot_exchange_their_children(inventory):
     assert inventory.run(attempt, pay(("c", 5), ("b", 5000), ("a", 5)))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_new_key_passes_through_composite_keys_and_updates(inventory):
     inventory.database.execute("""
         CREATE TABLE orders (tenant integer, id serial, PRIMARY KEY (tenant, id));
@@ -272,6 +278,7 @@ def test_the_new_time_of_an_update_is_marked_and_passes(inventory):
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_many_shown_values_fit_into_the_seal(inventory):
     handler = """INSERT INTO payouts (account, cents, public_id, sent)
         SELECT n, n, gen_random_uuid(), now() FROM generate_series(1, 30) AS n"""

@@ -89,6 +89,7 @@ def test_edit_during_the_handler_is_listed_without_the_writes_own(agent, person,
     )
 
 
+@pytest.mark.matrix_except("version")
 @on_both_bases
 def test_compaction_keeps_the_newest_writer_of_each_column(agent, person, basis):
     by(person, "earlier", "UPDATE stock SET shelf = 7 WHERE id = 1")
@@ -108,6 +109,7 @@ def test_compaction_keeps_the_newest_writer_of_each_column(agent, person, basis)
     assert conflict(agent, attempt) == (expected, False)
 
 
+@pytest.mark.matrix_except("ADD color*-columns1", "DROP price-*")
 @pytest.mark.parametrize(
     ("migration", "update", "columns"),
     [
@@ -188,6 +190,7 @@ def test_resource_outside_the_lease_is_not_described(agent, person):
     ]
 
 
+@pytest.mark.matrix_except("version")
 @pytest.mark.parametrize(
     "attempt", [checked("0" * 20 + "." + "0" * 13), request(7, "product/1")], ids=["position", "version"]
 )

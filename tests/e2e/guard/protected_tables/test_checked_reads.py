@@ -42,6 +42,7 @@ def item_write(agent, positions, handler=UPDATE):
     return result
 
 
+@pytest.mark.matrix_except("edit", "absent")
 @pytest.mark.parametrize(
     ("read", "change"),
     [
@@ -79,6 +80,7 @@ def test_change_during_the_handler_conflicts(agent, person, seen, read):
     assert (result["outcome"], result["resources"]) == (STALE, [read])
 
 
+@pytest.mark.matrix_except("edit-False", "absent-True", "no trigger-True")
 @pytest.mark.parametrize("checks_early", [False, True])
 @pytest.mark.parametrize(
     ("read", "change"),
@@ -169,6 +171,7 @@ def test_one_of_two_writes_that_have_read_each_others_resource_passes(agent, per
     assert other.result()["changes"][0]["edits"][0]["columns"] == ["products.price"]
 
 
+@pytest.mark.matrix_except("edit")
 @pytest.mark.parametrize("statement", [PRICE, "INSERT INTO products VALUES (1{})"], ids=["edit", "creation"])
 def test_write_yields_to_an_open_one_that_changes_what_it_has_read(agent, connect, seen, statement):
     reads = ("product/1", "product/2", "product/11", "product/12")

@@ -55,6 +55,7 @@ def test_a_sum_of_own_changes_does_not_offset_those_of_others(agent, person):
     assert save(agent, read, WRITER, handler="SELECT ringfence.compact_all();" + EDIT) == STALE
 
 
+@pytest.mark.matrix_except("product/1")
 @pytest.mark.parametrize("resource", ["product", "product/1"])
 def test_agents_compact_the_rows_that_they_write(agent, resource):
     first, before = position(agent), version(agent, "product/1")

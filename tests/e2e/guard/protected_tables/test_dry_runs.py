@@ -30,6 +30,7 @@ def test_without_summary_no_handler_runs_before_the_approval(inventory):
     assert result["outcome"] == HELD and "summary" not in result
 
 
+@pytest.mark.matrix_except("held1-*", "held2-*")
 @pytest.mark.parametrize(
     ("held", "handler", "covers"),
     [
@@ -121,6 +122,7 @@ def test_a_grant_that_does_not_mark_denials_gets_no_covers(inventory):
     assert (result["outcome"], result["resource"]) == (HELD, "port/1") and "summary" not in result
 
 
+@pytest.mark.matrix_except("abandon-device/*", "close-port/*", "fail-port/*")
 @pytest.mark.parametrize("held", ["device/**", "port/**"])
 @pytest.mark.parametrize(
     "ending",
@@ -140,6 +142,7 @@ def test_a_dry_run_cannot_commit(inventory, held, ending):
     assert inventory.rows() == before
 
 
+@pytest.mark.matrix_except("abandon-device/1", "finish-device/01")
 @pytest.mark.parametrize("resource", ["device/1", "device/01"])
 @pytest.mark.parametrize(
     ("admission", "ending", "states"),
@@ -263,6 +266,7 @@ def test_no_row_can_change_after_an_approved_write_has_settled(inventory):
     assert result["outcome"] == FORBIDDEN
 
 
+@pytest.mark.matrix_except("*-fields0-*", "*-fields2-*")
 @pytest.mark.parametrize(
     ("edit", "fields", "conflicts"),
     [

@@ -35,6 +35,7 @@ def price(number):
     return f"UPDATE products SET price = price + 1 WHERE id = {number};"
 
 
+@pytest.mark.matrix_except("*-fields0-*", "*-fields5-*", "*-fields6-*", "*-fields7-*")
 @pytest.mark.parametrize(
     ("change", "handler", "fields", "outcome"),
     [
@@ -70,6 +71,7 @@ def test_subject_that_changes_during_the_write_is_stale(agent, person):
     assert (result["outcome"], result["version"], result["is_reached"]) == (STALE, version(agent), True)
 
 
+@pytest.mark.matrix_except("edit")
 @pytest.mark.parametrize(
     "steps",
     [

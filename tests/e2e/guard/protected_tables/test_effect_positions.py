@@ -26,6 +26,7 @@ def claim(agent, attempt):
     return result
 
 
+@pytest.mark.matrix_except("UPDATE products*-protected", "UPDATE stock*-unprotected")
 @on_both_routes
 @pytest.mark.parametrize(
     ("change", "action"),
@@ -37,6 +38,7 @@ def test_an_unseen_change_stops_the_claim(agent, person, seen, compare, change, 
     assert claim(agent, effect(position(agent), compare=compare, action=action))["outcome"] == OK
 
 
+@pytest.mark.matrix_except("protected")
 @on_both_routes
 def test_only_an_existing_row_needs_a_read(agent, compare):
     assert claim(agent, effect(compare=compare))["outcome"] == UNREAD

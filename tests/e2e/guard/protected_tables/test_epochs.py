@@ -190,6 +190,7 @@ def test_read_only_transaction_gets_a_foreign_position_until_a_refill(agent, per
     assert write(agent, checked(FOREIGN, f"product/1={position(person)}"), EDIT)["outcome"] == OK
 
 
+@pytest.mark.matrix_except("COMMIT")
 @pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
 def test_reader_waits_for_a_concurrent_refill(agent, person, ending):
     agent.execute(SHOP + FORGET)

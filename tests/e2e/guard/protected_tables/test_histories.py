@@ -119,6 +119,7 @@ def test_agents_overwrite_nothing_unseen_and_stay_in_their_write_sets(connect, s
     assert outcomes >= {OK, "stale_version", "out_of_scope"}
 
 
+@pytest.mark.matrix
 def test_both_checks_fail_without_protect(connect):
     _, unseen, outside = run_history(connect, 0, 60, is_protected=False)
     assert unseen > 0 and outside > 0

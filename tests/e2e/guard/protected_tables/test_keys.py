@@ -35,6 +35,7 @@ def test_no_key_rejects_a_person(person):
     assert person.execute("UPDATE items SET body = 'x'").rowcount == 4
 
 
+@pytest.mark.matrix_except("date-*", "price-*")
 @pytest.mark.parametrize(
     ("key_type", "key"),
     [

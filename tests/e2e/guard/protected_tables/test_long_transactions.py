@@ -35,6 +35,7 @@ def connect(empty, cleanup):
     return lambda: cleanup.enter_context(psycopg.connect(empty.info.dsn, autocommit=True))
 
 
+@pytest.mark.matrix_except("migrate", "protect")
 def test_person_edits_while_the_change_waits_and_it_completes_afterwards(empty, connect, change):
     def change_in_own_transaction():
         with empty.transaction():
@@ -56,6 +57,7 @@ def test_person_edits_while_the_change_waits_and_it_completes_afterwards(empty, 
     )
 
 
+@pytest.mark.matrix_except("unprotect")
 def test_change_gives_up_at_the_caller_s_lock_timeout(empty, connect, change):
     empty.execute("SET lock_timeout = '200ms'")
     with (report := connect()).transaction():

@@ -210,7 +210,7 @@ class History:
         pytest.fail(f"an agent is stuck although people have stopped: {self.counts}")
 
 
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 100))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 100))])
 def test_no_unseen_change_is_lost_and_every_write_finishes(connect, seed):
     counts = History(seed, connect).run()
     assert (counts["lost"], counts["needless"], counts[OK]) == (0, 0, 48) and counts[STALE] > 0

@@ -38,6 +38,7 @@ def outcome(agent, handler, *items, **fields):
     return write(agent, checked(*items, **fields), handler)["outcome"]
 
 
+@pytest.mark.matrix_except("nested", "cascade", "recreate", "truncate")
 @pytest.mark.parametrize(
     ("change", "handler", "conflicts"),
     [
@@ -143,6 +144,7 @@ def test_response_names_the_writer_and_never_advances(agent, person, seen):
     assert response_to() > seen and response_to(seen) != response_to(seen)
 
 
+@pytest.mark.matrix_except("product")
 @on_both_routes
 def test_own_changes_do_not_conflict_although_each_write_compacts(agent, seen, resource):
     assert outcome(agent, EDIT, WRITER, check_positions=False) == OK
@@ -339,6 +341,7 @@ def test_migration_updates_the_tables_of_0_1_6_and_keeps_their_versions(empty):
     assert outcome(empty, "UPDATE products SET price = price", seen) == STALE
 
 
+@pytest.mark.matrix_except("parent,list", "list,writer,parent")
 @pytest.mark.parametrize("items", ["parent,list", "list,parent", "parent,list,writer", "list,writer,parent"])
 def test_direct_read_counts_as_the_oldest_of_joined_positions(agent, person, seen, items):
     person.execute("UPDATE products SET price = 1 WHERE id = 2")

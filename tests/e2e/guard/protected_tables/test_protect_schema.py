@@ -103,6 +103,7 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
     assert version(shop, ORDER) > seen
 
 
+@pytest.mark.matrix_except("*ALTER id TYPE*", "DROP TRIGGER*")
 @pytest.mark.parametrize(
     "change",
     [
@@ -191,6 +192,7 @@ def test_a_partition_is_detached_and_attached_again(shop):
     assert write(shop, request(seen, resource), "UPDATE all_tags SET parent = id")["version"] == seen + 1
 
 
+@pytest.mark.matrix
 def test_a_detached_partition_is_protected_before_its_table(shop):
     changed(shop)
     shop.execute('ALTER TABLE "Tag" DETACH PARTITION all_tags')
@@ -207,6 +209,7 @@ def test_a_renamed_table_keeps_its_resources(shop):
     assert write(shop, request(version(shop, ORDER), ORDER), "DELETE FROM purchases")["outcome"] == OK
 
 
+@pytest.mark.matrix_except("archive")
 @pytest.mark.parametrize("old", ["archive", "retired"])
 def test_a_table_that_takes_a_name_takes_its_resources(shop, old):
     shop.execute("CREATE TABLE items AS SELECT 1 AS id; ALTER TABLE items ADD PRIMARY KEY (id)")
@@ -225,6 +228,7 @@ def test_a_table_that_cannot_be_protected_can_be_excluded(shop):
     assert len(changed(shop, exclude=["log", "samples"])) == 6
 
 
+@pytest.mark.matrix_except("logins-token-*", "session-sid-*")
 @pytest.mark.parametrize(
     ("table", "key", "is_named_secret"),
     [

@@ -54,6 +54,7 @@ def test_direct_read_has_a_version_unless_the_row_is_absent(agent):
         assert direct_read(agent, "product/9") == f"product/9={seen}"
 
 
+@pytest.mark.matrix_except("UPDATE*-product", "handler1-product/1")
 @on_both_routes
 @pytest.mark.parametrize("handler", [EDIT, EDIT + CHECK + SHELVE + SALE + CHECK, DELETE + CHECK])
 def test_unchanged_version_excuses_a_conflict(agent, read, resource, handler):
@@ -61,6 +62,7 @@ def test_unchanged_version_excuses_a_conflict(agent, read, resource, handler):
     assert outcome(agent, handler, read, resource=resource) == OK
 
 
+@pytest.mark.matrix_except("part", "recreate", "layout", "epoch")
 @pytest.mark.parametrize(
     "change",
     [
@@ -80,6 +82,7 @@ def test_version_excuses_no_later_change(agent, person, read, change):
     assert outcome(agent, EDIT, direct_read(agent, "product/1")) == OK
 
 
+@pytest.mark.matrix_except("product")
 @on_both_routes
 def test_change_during_the_handler_conflicts_at_the_next_check(agent, person, read, resource):
     with guarded(agent, checked(read, resource=resource)) as result:
@@ -139,6 +142,7 @@ def test_approval_keeps_the_version_of_its_request(agent, person, read):
     assert send(direct_read(agent, "product/1"), {"read_positions": read}) == STALE
 
 
+@pytest.mark.matrix_except("None-True", "writer=*-direct")
 @pytest.mark.parametrize("check_positions", [True, "direct"])
 @pytest.mark.parametrize("header", [None, "", WRITER])
 def test_if_match_alone_is_the_read_of_the_routes_resource(agent, header, check_positions):
@@ -206,6 +210,7 @@ def test_a_direct_read_must_name_each_table_that_can_have_rows_of_its_resource(a
     assert tables("other/1") == []
 
 
+@pytest.mark.matrix_except("uuid-*", "text-*")
 @pytest.mark.parametrize(
     ("kind", "key", "spelled"),
     [("uuid", UUID, UUID.upper()), ("integer", "7", "07"), ("text", UUID.upper(), UUID.upper())],

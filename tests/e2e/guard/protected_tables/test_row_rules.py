@@ -61,6 +61,7 @@ CHANGES = [
 ]
 
 
+@pytest.mark.matrix_except("plain")
 @with_and_without_summary
 def test_a_rule_holds_or_denies_each_kind_of_change(inventory, agent, summary):
     for action, handler, covered in CHANGES:
@@ -78,6 +79,7 @@ def test_a_rule_holds_or_denies_each_kind_of_change(inventory, agent, summary):
             assert inventory.run(approved(attempt, result), handler)["outcome"] == OK, handler
 
 
+@pytest.mark.matrix_except("summary")
 @with_and_without_summary
 def test_a_rule_on_another_kind_of_change_holds_nothing(inventory, agent, summary):
     handlers = [handler for _, handler, _ in CHANGES]
@@ -95,6 +97,7 @@ def test_a_rule_on_another_kind_of_change_holds_nothing(inventory, agent, summar
             assert inventory.run(bulk(inventory, *rules, summary=summary), handler)["outcome"] == OK, handler
 
 
+@pytest.mark.matrix_except("new-summary", "ignored-plain")
 @with_and_without_summary
 @pytest.mark.parametrize("handler", [CREATE, "UPDATE devices SET seen = now()"], ids=["new", "ignored"])
 def test_a_rule_on_every_action_holds_a_change_that_needs_no_lease(inventory, summary, handler):
@@ -263,6 +266,7 @@ def test_a_write_that_would_ask_too_often_names_the_remedy(inventory, agent):
     assert result["outcome"] == FORBIDDEN and "`atomic`" in result["detail"]
 
 
+@pytest.mark.matrix_except("every action-transaction", "deletions-autocommit")
 @pytest.mark.parametrize("check", ["", CHECK], ids=["transaction", "autocommit"])
 @pytest.mark.parametrize("actions", [(), ("delete",)], ids=["every action", "deletions"])
 def test_an_approved_route_asks_again_for_its_cascade(inventory, agent, actions, check):

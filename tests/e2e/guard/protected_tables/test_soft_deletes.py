@@ -47,6 +47,7 @@ def positions(agent):
     return {"check_positions": True, "positions": value(agent, "SELECT ringfence.read_position()")}
 
 
+@pytest.mark.matrix_except("plain")
 @with_and_without_summary
 def test_rules_see_the_net_effect(inventory, agent, summary):
     def is_denied(handler, action):

@@ -173,6 +173,7 @@ def test_any_text_is_cut_and_sealed_as_the_cluster_hashes_it(inventory):
     assert inventory.run(approved(attempt, result), DELETE)["outcome"] == OK
 
 
+@pytest.mark.matrix_except("address-*")
 @pytest.mark.parametrize(
     ("noun", "titles"),
     [
@@ -195,6 +196,7 @@ def test_a_plural_in_us_stays_as_it_is(agent):
     assert value(agent, counted) == ["2 skus", "2 statuses"]
 
 
+@pytest.mark.matrix_except("delete-*", "patch-*")
 @pytest.mark.parametrize(
     ("action", "handler", "title"),
     [

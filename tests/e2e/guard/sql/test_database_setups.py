@@ -49,6 +49,7 @@ def test_migration_marks_an_unfinished_write_as_unknown(postgres, dsn, start_rel
     assert error_of(response) == (409, "outcome_unknown")
 
 
+@pytest.mark.matrix_except("45s-*", "0-*")
 @pytest.mark.parametrize(("configured", "effective"), [("250ms", "250ms"), ("45s", "45s"), ("0", "1s")])
 def test_lock_timeout_is_only_a_default(postgres, dsn, start_releases, run, name, configured, effective):
     releases = start_releases("rust", f"{dsn} options='-c lock_timeout={configured}'")

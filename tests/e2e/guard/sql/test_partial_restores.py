@@ -40,6 +40,7 @@ def restore(postgres, dsn, database):
     return restore
 
 
+@pytest.mark.matrix_except("flags0")
 @pytest.mark.parametrize("flags", [[], ["--single-transaction"]])
 def test_restore_into_a_new_database_fails_until_it_is_accepted(database, restore, flags):
     assert by_judge(database, NOTE, key="first")
@@ -85,6 +86,7 @@ def test_each_restore_over_the_existing_database_must_be_accepted(database, rest
         assert reseed(database) == "reseeded"
 
 
+@pytest.mark.matrix_except("flags1")
 @pytest.mark.parametrize("flags", [[], ["--single-transaction"]])
 def test_complete_restore_passes_before_and_after_the_first_write(database, restore, flags):
     for _ in range(2):

@@ -190,6 +190,7 @@ JOB_SCOPES = {
 }
 
 
+@pytest.mark.matrix_except("False-collection-*", "False-many roots-*")
 @pytest.mark.parametrize(("kind", "count"), [("collection", 17), ("many rows", 8), ("many roots", 8)])
 @pytest.mark.parametrize("has_earlier_job", [False, pytest.param(True, marks=pytest.mark.matrix)])
 def test_first_writes_of_optimistic_jobs_run_at_once(connect, slow, name, kind, count, has_earlier_job):

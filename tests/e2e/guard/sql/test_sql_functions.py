@@ -24,6 +24,7 @@ def write(database, attempt):
         assert value(database, "SELECT ringfence.finish(%s, 200)", attempt)
 
 
+@pytest.mark.matrix_except("judge")
 @pytest.mark.parametrize("function", ["judge", "admit"])
 def test_commit_without_finish_is_rejected_and_blocks_nothing(database, lease, function):
     with pytest.raises(psycopg.DatabaseError) as raised, database.transaction():
