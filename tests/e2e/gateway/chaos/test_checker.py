@@ -13,6 +13,7 @@ def scenario(make_scenario):
     return make_scenario()
 
 
+@pytest.mark.matrix
 def test_run_without_faults_is_rejected(scenario):
     scenario.await_write(PLAIN)
     assert scenario.finish() == {}
@@ -34,7 +35,7 @@ def test_false_idempotency_declaration_is_detected(scenario):
     assert "duplicate" in scenario.finish()
 
 
-@pytest.mark.matrix_except("after*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(("point", "violation"), [("before send", "lost"), ("after send", "phantom")])
 def test_wrong_resolve_is_detected(scenario, point, violation):
     scenario.took_effect = lambda operation: not scenario.ledger.find_or_abort(operation)
@@ -64,12 +65,14 @@ def test_false_unique_version_declaration_is_detected(scenario):
     assert "duplicate" in scenario.finish()
 
 
+@pytest.mark.matrix
 def test_lookup_that_confirms_any_write_is_detected(scenario):
     scenario.ledger.looks_up = False
     scenario.drop("before send", LOOKUP)
     assert {"lost", "misrecorded"} <= scenario.finish().keys()
 
 
+@pytest.mark.matrix
 def test_ssh_command_that_continues_in_the_background_is_detected(scenario, sshd):
     (sshd.home / "detach").touch()
     # These commands are acknowledged before they write, so only the ledger shows their progress.

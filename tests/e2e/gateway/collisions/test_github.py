@@ -268,6 +268,7 @@ def test_a_run_does_not_conflict_with_its_own_writes(github_site, read):
     assert (issue.body, issue.labels, issue.state) == ("draft", ["bug", "docs"], "closed")
 
 
+@pytest.mark.matrix
 def test_with_warn_an_edit_after_a_query_is_sent_with_a_warning(github_site):
     github_site.parties.config = github_site.parties.config.replace('"reject"', '"warn"')
     agents = collide(github_site, Case.RUN, VIEW, THEIR_BODY)

@@ -122,6 +122,7 @@ def test_a_command_works_as_directly_in_a_run_limited_to_its_repository(
     assert operations(tenant) == [(f"{WIDGETS}/{each}", "mutate", "succeeded") for each in COMMANDS[command]]
 
 
+@pytest.mark.matrix_except("node")
 @pytest.mark.parametrize("name", in_ci(ELSEWHERE, "edit", "node", "owner", "mutation"))
 def test_a_limited_run_cannot_reach_another_repository(github_site, limited, name):
     finished = shell(limited, ELSEWHERE[name])
@@ -137,6 +138,7 @@ def test_a_mutation_has_the_resource_of_its_rest_request(limited, tenant, comman
     assert first == second
 
 
+@pytest.mark.matrix
 def test_graphql_scopes_allow_their_mutation_in_every_repository(github_site):
     agent = github_site.parties.fenced(
         "agent", allow=["github/_graphql/query", "github/_graphql/updateIssue"]

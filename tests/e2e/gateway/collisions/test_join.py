@@ -67,6 +67,7 @@ def test_a_budget_spans_the_commands_of_one_name(start, tenant, upstream, tmp_pa
     assert len(upstream.writes) == 2
 
 
+@pytest.mark.matrix
 def test_another_directory_or_allow_list_has_its_own_run(unnamed, tenant, tmp_path):
     a, b = (("--allow", f"ops/files/{name}") for name in "ab")
     for options in [(), (*a, *b), (*b, *a), a]:
@@ -88,6 +89,7 @@ def test_a_busy_run_is_not_shared_until_its_command_is_killed(launch, gateway, u
     assert operations(tenant)[-1]["run"] == shared["id"]
 
 
+@pytest.mark.matrix
 def test_a_command_beside_a_watcher_is_checked_against_earlier_reads(
     launch, gateway, start, unnamed, upstream, tmp_path
 ):
@@ -135,6 +137,7 @@ def test_a_read_in_one_command_protects_the_write_of_the_next(start, tenant, ups
     ]
 
 
+@pytest.mark.matrix
 def test_parallel_first_commands_create_one_run(start, tenant):
     for process in [start(put(f"{SITE}/ops/files/{number}"), *JOIN) for number in range(6)]:
         output(process)

@@ -6,7 +6,6 @@ import re
 import pytest
 
 from harness.gateway import DROP
-from harness.selection import first_in_ci
 
 from ..presets.exec_support import approve, operations, pending_approval
 from .actors import assert_stale
@@ -36,7 +35,8 @@ def pods(namespace):
     return f"{namespace.core}/pods"
 
 
-@pytest.mark.parametrize("options", first_in_ci("", "--server-side"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("options", ["", "--server-side"])
 @pytest.mark.parametrize("applies", [3, pytest.param(100, marks=pytest.mark.long)])
 def test_applies_among_status_updates_all_pass(web, options, applies):
     def update_then_forward(request):
@@ -62,13 +62,14 @@ def test_applies_among_status_updates_all_pass(web, options, applies):
     assert web.writes_sent() >= applies and web.field("status.replicas") >= applies
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "command",
-    first_in_ci(
+    [
         "scale deployment web --replicas=3",
         "scale deployment web --current-replicas=1 --replicas=3",
         """patch deployment web -p '{"spec": {"replicas": 3}}'""",
-    ),
+    ],
 )
 def test_scaling_passes_after_a_new_image_and_the_stale_apply_is_still_rejected(web, command):
     web.rival.run(HOTFIX)
@@ -201,7 +202,8 @@ def test_runs_take_turns_with_a_helm_release(namespace):
         assert (finished.returncode, finished.stderr, namespace.tag()) == (0, "", f"r{number}")
 
 
-@pytest.mark.parametrize("lost", first_in_ci("response", "request"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("lost", ["response", "request"])
 def test_a_delete_that_is_cut_off_removes_exactly_one_pod(namespace, pods, tenant, lost):
     created, deletes = [namespace.create(pods, POD)], []
 

@@ -108,7 +108,7 @@ SQLITE_ROWS = [
         READS_100,
         WRITES_110,
         ("`list_tables`, and writes 105", [TABLES, update(105)], balance(105)),
-        in_ci=[Case.RUN, Case.OUTSIDE],
+        in_ci=[Case.RUN],
     ),
     row(
         ("`list_tables`, `describe_table`, and reads 100", [TABLES, COLUMNS, select(1)]),

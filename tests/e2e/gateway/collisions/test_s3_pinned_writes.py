@@ -3,7 +3,6 @@
 import pytest
 
 from harness.gateway import DROP, Reply
-from harness.selection import in_ci
 
 from ..presets.exec_support import operations
 from .s3_clients import boto3
@@ -48,7 +47,8 @@ def assert_landed(store, kind, etag):
         assert etag.strip('"\n') == store.client.head_object(Bucket=store.bucket, Key="a")["ETag"].strip('"')
 
 
-@pytest.mark.parametrize("kind", in_ci(WRITES, "if-none-match"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", WRITES)
 def test_a_write_whose_response_is_lost_succeeds(s3, store, tenant, kind):
     agent = s3.under_exec()
     store.lose_response(writes("a"))
@@ -67,7 +67,8 @@ def test_a_write_that_is_lost_on_its_way_is_sent_again(s3, store, tenant, kind):
     assert states(tenant) == ["succeeded"]
 
 
-@pytest.mark.parametrize("kind", in_ci(WRITES, "if-match"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", WRITES)
 def test_a_write_that_landed_and_was_replaced_is_not_reported_as_rejected(s3, store, tenant, kind):
     store.lose_response(writes("a"), meanwhile=lambda: store.put("a", b"theirs"))
     finished = s3.under_exec().attempt(f"AWS_MAX_ATTEMPTS=1 {program(WRITES[kind])}")

@@ -41,6 +41,7 @@ def test_only_an_unconfined_command_can_approve_its_own_write(owner, cluster, wr
     assert len(cluster.upstream.writes) == 1
 
 
+@pytest.mark.matrix_except("root")
 @both_users
 def test_no_visible_file_or_process_has_a_token_of_the_cluster(owner, cluster):
     token = cluster.tokens["orchestrator"]

@@ -7,6 +7,7 @@ from harness.selection import first_in_ci
 from .account import both_users, confined, plain
 
 
+@pytest.mark.matrix_except("ordinary")
 @both_users
 def test_a_canary_in_the_home_directory_is_hidden(account):
     account.write("~/canary", "canary")
@@ -62,6 +63,7 @@ def test_a_working_directory_can_have_spaces_and_be_reached_through_a_link(accou
     assert account.run(script) == f"{account.directory}/my é"
 
 
+@pytest.mark.matrix
 def test_the_error_for_a_hidden_program_names_the_option_that_reveals_it(account):
     account.write("~/bin/agent", "#!/bin/sh\necho started")
     line = "chmod +x ~/bin/agent; PATH=~/bin:$PATH; ringfence exec --confine {} -- agent"

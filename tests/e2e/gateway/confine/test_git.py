@@ -54,6 +54,7 @@ def test_a_hook_in_a_new_repository_is_reported(account):
     assert WARNING in finished.stderr and "child/.git/hooks/pre-commit" in finished.stderr
 
 
+@pytest.mark.matrix
 def test_a_note_names_the_option_that_reveals_the_repository(account):
     note = account.attempt(f"mkdir part; cd part; {confined('true')}").stderr
     account.run(
@@ -61,6 +62,7 @@ def test_a_note_names_the_option_that_reveals_the_repository(account):
     )
 
 
+@pytest.mark.matrix
 def test_git_keeps_other_worktrees_and_the_global_ignore_file(account):
     account.run("git worktree add -q ~/other; mkdir -p ~/.config/git; echo .env >~/.config/git/ignore")
     account.run("touch .env new ~/other/private")

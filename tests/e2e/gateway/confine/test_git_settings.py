@@ -5,7 +5,6 @@ import shutil
 import pytest
 
 from gateway.real.support import program
-from harness.selection import first_in_ci
 
 from .account import confined, plain
 
@@ -57,6 +56,7 @@ def test_an_lfs_file_is_committed_as_a_pointer_or_not_at_all(with_lfs):
     assert with_lfs.run("cat large.bin") == "content"
 
 
+@pytest.mark.matrix
 def test_a_push_has_the_lfs_files_even_before_their_hook_is_installed(with_lfs):
     with_lfs.run(
         "rm .git/hooks/pre-push; git init --bare ~/remote; git remote add origin file://$HOME/remote"
@@ -65,6 +65,7 @@ def test_a_push_has_the_lfs_files_even_before_their_hook_is_installed(with_lfs):
     assert with_lfs.run("cat ~/remote/lfs/objects/*/*/*") == "content"
 
 
+@pytest.mark.matrix
 def test_an_optional_filter_is_not_skipped_because_its_program_is_hidden(account):
     account.write("~/bin/scrub", "#!/bin/sh\nsed s/private/removed/")
     account.run("chmod +x ~/bin/scrub; git config --global filter.scrub.clean ~/bin/scrub")
@@ -92,6 +93,7 @@ def test_secrets_are_not_carried_over(account):
     assert [line for line in account.run(confined(script)).splitlines() if "canary" in line] == []
 
 
+@pytest.mark.matrix
 def test_values_keep_their_spelling_and_their_precedence(account):
     account.write("~/system", "[pull]\nff = only\n[merge]\nff = true\n")
     account.write("~/.config/git/config", "[tag]\ngpgSign = yes\n")
@@ -121,12 +123,13 @@ def test_values_keep_their_spelling_and_their_precedence(account):
     assert account.run(confined(script)) == account.run(script)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "prepare",
-    first_in_ci(
+    [
         "mkdir -p ~/.config/git; mv ~/attributes ~/.config/git",
         "git config --global core.attributesFile '~/attributes'",
-    ),
+    ],
 )
 def test_the_global_attributes_apply(account, prepare):
     account.run(f"echo '*.bin filter=lfs' >~/attributes; {prepare}")

@@ -62,6 +62,7 @@ def all_clients(url, separator):
     return f" {separator} ".join(f"{client} {url}" for client in CLIENTS.values())
 
 
+@pytest.mark.matrix_except("root")
 @both_users
 def test_a_port_is_reachable_only_if_it_is_named(account, other):
     account.blocked(all_clients(other.url, "||"), "--host 127.0.0.1")
@@ -80,6 +81,7 @@ def test_the_port_of_an_upstream_is_unreachable_even_if_it_is_named(resolving, c
     resolving.run(plain(all_clients(address, "&&")))
 
 
+@pytest.mark.matrix_except("ordinary")
 @both_users
 def test_a_unix_socket_is_reachable_only_if_it_is_named(account, listen):
     account.run("mkdir ~/run")
@@ -105,6 +107,7 @@ def test_a_refusal_is_printed_once_with_its_option(resolving, client):
     assert printed == [f"ringfence: refused a connection to {NAME}; to permit it, add --host {NAME}"]
 
 
+@pytest.mark.matrix
 def test_the_options_in_the_refusals_permit_a_name_with_a_local_address(resolving, other):
     address, options = f"{NAME}:{other.port}", ""
     for option in (f"--host {address}", f"--host 127.0.0.1:{other.port}"):
@@ -119,6 +122,7 @@ def test_a_client_that_ignores_the_proxy_reaches_the_gateway(account, cluster):
     assert "authorization" in cluster.upstream.writes[0].headers
 
 
+@pytest.mark.matrix
 def test_the_command_reaches_its_own_servers(account):
     account.write("server.pl", SERVER)
     script = f"""

@@ -15,6 +15,7 @@ def test_read_and_write_add_only_their_paths(account):
     account.only_unconfined("touch ~/in/file || cat ~/canary", options)
 
 
+@pytest.mark.matrix
 def test_write_warns_that_a_file_cannot_be_replaced_by_renaming(account):
     account.run("mkdir ~/out; touch ~/state.json")
     script = "echo kept >~/state.json; touch ~/new; ! mv ~/new ~/state.json 2>/dev/null"
@@ -57,6 +58,7 @@ def test_the_command_cannot_change_its_own_file(account):
     account.only_unconfined("echo >>agent.toml || rm agent.toml", "--confine-file agent.toml")
 
 
+@pytest.mark.matrix
 def test_a_file_from_windows_is_read(account):
     account.write("agent.toml", '\ufeff# Agent\r\nenv = ["A=é"]\r\n')
     assert account.run(plain("echo $A", "--confine-file agent.toml")) == "é"

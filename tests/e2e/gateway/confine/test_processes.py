@@ -39,6 +39,7 @@ def test_a_command_prompts_and_can_be_suspended_resumed_and_interrupted(account,
     assert shell.status() == 128 + signal.SIGINT
 
 
+@pytest.mark.matrix
 @both_ways
 def test_a_command_sees_the_terminal_being_resized(shell, wrap):
     shell.enter(wrap(f"trap 'stty size; exit 7' WINCH; stty size; {PAUSE}"))
@@ -48,7 +49,8 @@ def test_a_command_sees_the_terminal_being_resized(shell, wrap):
     assert shell.status() == 7
 
 
-@pytest.mark.parametrize("inner", first_in_ci("exec", "lease exec --scope job/inner"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("inner", ["exec", "lease exec --scope job/inner"])
 def test_a_second_exec_works_in_a_terminal(shell, inner):
     assert shell.run(confined(f"ringfence {inner} -- echo started")) == (0, "started\n")
 

@@ -44,6 +44,7 @@ def test_ordinary_work_needs_no_option(account, linked):
     assert account.run("git log -1 --format=%s fix") == "second"
 
 
+@pytest.mark.matrix
 def test_gc_works_beside_a_sibling(account, linked):
     account.run("git worktree add -q ~/sibling; cd ~/sibling; echo staged >new; git add new")
     linked.run(confined("git gc -q --prune=now"))
@@ -71,6 +72,7 @@ def test_prune_in_a_linked_worktree_keeps_a_later_sibling(account, linked):
     assert account.run("git -C ~/later status --short") == "A  new"
 
 
+@pytest.mark.matrix
 def test_prune_in_the_main_checkout_keeps_a_later_sibling(account):
     resume = paused(account, "git worktree prune")
     account.run("git worktree add -q --lock ~/own; git worktree add -q ~/later")

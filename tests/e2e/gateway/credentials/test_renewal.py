@@ -77,6 +77,7 @@ def assert_all_are_masked(client, secrets):
     assert "canary" not in client.gateway.log
 
 
+@pytest.mark.matrix_except("aws")
 @both_conventions
 def test_writes_continue_through_ten_renewals(client, plugin, clock):
     wait_for_credential(client)
@@ -175,6 +176,7 @@ def test_a_credential_without_an_expiry_is_reused_and_later_replaced(client, plu
     assert write(client) == token(1)
 
 
+@pytest.mark.matrix_except("kubernetes")
 @both_conventions
 def test_a_revoked_credential_is_replaced_and_hides_no_change(client, plugin, upstream, convention):
     is_aws = convention == "aws"

@@ -78,6 +78,7 @@ IDENTITIES = {
 }
 
 
+@pytest.mark.matrix_except("other-name")
 @pytest.mark.parametrize("case", in_ci(IDENTITIES, "same-name", "other-name"))
 def test_an_agent_is_its_name_or_else_its_working_tree(ann, bob, case):
     first, first_options, second, second_options, is_same = IDENTITIES[case]

@@ -2,8 +2,6 @@
 
 import pytest
 
-from harness.selection import in_ci
-
 from ..faults.injector import error, matching
 
 is_query = matching("POST", "/git-upload-pack")
@@ -26,6 +24,7 @@ def test_a_thin_pack_is_traced(developer, repository, forge):
     tree.fails(f"git push --force {repository.url} main", "forbidden")
 
 
+@pytest.mark.matrix
 def test_the_queries_suit_a_server_that_requires_multi_ack_and_gits_user_agent(developer, repository, forge):
     forge.front.inject(error(400), lambda it: is_query(it) and b"multi_ack" not in it.body, times=100)
     forge.front.inject(error(404), lambda it: not it.headers["user-agent"].startswith("git/"), times=100)
@@ -33,7 +32,8 @@ def test_the_queries_suit_a_server_that_requires_multi_ack_and_gits_user_agent(d
     assert "third" in repository.files("main") and forge.front.accepted(is_query)
 
 
-@pytest.mark.parametrize("status", in_ci([400, 403], 400))
+@pytest.mark.matrix
+@pytest.mark.parametrize("status", [400, 403])
 def test_a_refused_query_is_reported_as_that(developer, repository, forge, status):
     forge.front.inject(error(status), is_query, times=100)
     reason = f"refused the gateway's query of its history (status {status})"

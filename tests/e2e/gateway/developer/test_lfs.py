@@ -77,15 +77,16 @@ def test_only_a_run_that_may_reach_the_repository_transfers_its_files(developer,
     developer.passes("git lfs fetch; git lfs fsck", inside)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("path", "credential"),
-    first_in_ci(
+    [
         ("/storage/{oid}?signature=a%2Fb", "token"),
         ("/storage/{oid}", "echo"),
         ("{lfs}/objects/basic/{oid}", "account"),
         ("{lfs}/objects/basic/{oid}", "echo"),
         ("{lfs}/objects/{oid}", "token"),
-    ),
+    ],
 )
 def test_a_transfer_uses_the_url_and_the_token_that_the_server_names(
     developer, forge, content, path, credential
@@ -114,14 +115,15 @@ def test_a_transfer_at_another_path_needs_access_to_the_repository(developer, re
     developer.fails(download, "403", "--allow 'code/acme/other/**'")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "git",
-    first_in_ci(
+    [
         *(f"git -c http.{SITE}{ending}.sslCAInfo=$CA" for ending in ("/", "", ":443")),
         "git -c http.sslCAInfo=$CA",
         "git -c http.sslCAPath=${CA%/*}",
         "GIT_SSL_CAINFO=$CA git",
-    ),
+    ],
 )
 def test_a_later_ca_for_the_protected_host_does_not_hide_the_proxys(developer, forge, git):
     # Git LFS chooses at random among equally specific settings.

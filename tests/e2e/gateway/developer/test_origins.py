@@ -65,7 +65,8 @@ def test_an_origin_is_added_and_protected(newcomer, forge, repository, origin):
     assert "third" in repository.files("main")
 
 
-@pytest.mark.parametrize("name", in_ci(["org/_git/app", "org/app/_git/app"], "org/app/_git/app"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", ["org/_git/app", "org/app/_git/app"])
 def test_both_names_of_an_azure_repository_meet_its_rules(developer, forge, repository, set_rules, name):
     azure(forge.front, repository)
     set_rules({"scope": f"code/{name}/refs/heads/closed", "deny": True})

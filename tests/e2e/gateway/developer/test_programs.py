@@ -35,7 +35,8 @@ def test_the_output_is_the_same(developer, repository, script):
     assert user.run(plain(work)) == user.run(work) != ""
 
 
-@pytest.mark.parametrize("scheduler", in_ci(SCHEDULERS, "crontab"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("scheduler", SCHEDULERS)
 def test_maintenance_is_scheduled_with_gits_own_directory(developer, scheduler):
     # Git also calls the other scheduler, to remove an earlier schedule.
     for name, code, _ in SCHEDULERS.values():
@@ -59,6 +60,7 @@ def other_git(developer):
     return developer.home / "other"
 
 
+@pytest.mark.matrix
 def test_a_second_installation_runs_its_own_programs(developer, other_git):
     usual = developer.run("command -v git").strip()
     user = developer.with_env(PATH=f"{other_git}/bin:{developer.env['PATH']}")

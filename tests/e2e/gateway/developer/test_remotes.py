@@ -50,6 +50,7 @@ def developer(developer):
     return developer
 
 
+@pytest.mark.matrix_except("scp")
 @pytest.mark.parametrize("setup", in_ci(SETUPS, "scp", "http.proxy"))
 def test_a_forced_push_is_denied_however_git_is_set_up(developer, repository, setup):
     script = plain(f"git fetch; git push origin main:topic; {REWIND}")

@@ -109,7 +109,8 @@ def test_the_users_ca_is_trusted(over_https, repository, source):
     compare(over_https, repository, SOURCES[source])
 
 
-@pytest.mark.parametrize("source", in_ci(SOURCES, "git-c"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("source", SOURCES)
 def test_the_users_ssh_command_runs(over_ssh, repository, source):
     assert "own ssh" in compare(over_ssh, repository, SOURCES[source])
 
@@ -132,7 +133,8 @@ def test_a_host_with_an_unknown_ca_stays_untrusted(over_https):
     over_https.fails("git ls-remote $URL", "certificate")
 
 
-@pytest.mark.parametrize("names", in_ci(DROPPED, "secrets"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("names", DROPPED)
 def test_a_tool_that_drops_variables_still_reaches_the_protected_host(developer, forge, names):
     script = f"unset $({DROPPED[names]}); git fetch"
     developer.passes(script)

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from harness import wait_until
-from harness.selection import first_in_ci, in_ci
+from harness.selection import first_in_ci
 
 from ..presets.exec_support import approve, output
 from ..presets.test_kubernetes import ENCODED, JSON_PATCH, MERGE_PATCH, PASSWORD
@@ -111,8 +111,8 @@ def patch(apiserver, path):
     ).raise_for_status()
 
 
-@pytest.mark.matrix_except("namespace")
-@pytest.mark.parametrize("name", in_ci(COMMANDS, "namespace", "create by apply"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", COMMANDS)
 def test_a_rule_holds_every_command_that_changes_its_object(start, tenant, apiserver, path, objects, name):
     resource, actions, command = COMMANDS[name]
     rule = {"scope": f"k8s/*/{resource}", "actions": actions.split(), "deny": True}
@@ -190,6 +190,7 @@ def test_one_decision_carries_a_helm_upgrade(start, tenant, apiserver, path):
     assert apiserver.get(path(SETTINGS)).json()["data"] == {"mode": "second"}
 
 
+@pytest.mark.matrix
 def test_a_protobuf_request_shows_its_object(start, tenant, namespace):
     tenant.set_rules(GATED)
     process = start(f"{ADMIN} -v=8")
@@ -236,9 +237,10 @@ def test_a_secret_is_hidden_on_both_sides(start, tenant, objects, command):
     assert [secret for secret in secrets if secret in json.dumps(approval)] == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("command", "resource", "change"),
-    first_in_ci(
+    [
         ("""patch deployment web -p '{"spec": {"replicas": 3}}'""", WEB, {"spec": {"replicas": 7}}),
         ("scale deployment web --replicas=3", WEB, {"spec": {"replicas": 7}}),
         ("scale deployment web --replicas=1", WEB, {"spec": {"replicas": 7}}),
@@ -246,7 +248,7 @@ def test_a_secret_is_hidden_on_both_sides(start, tenant, objects, command):
         ("apply --server-side --force-conflicts -f second.yaml", SETTINGS, {"data": {"mode": "third"}}),
         ("apply --server-side --force-conflicts -f secret.yaml", SECRET, {"stringData": {"password": "x"}}),
         ("delete configmap settings", SETTINGS, {"data": {"more": "x"}}),
-    ),
+    ],
     ids=["patch", "scale", "no change", "new field", "apply", "hidden field", "delete"],
 )
 def test_a_change_of_an_altered_field_voids_the_approval(
@@ -261,7 +263,8 @@ def test_a_change_of_an_altered_field_voids_the_approval(
     assert apiserver.get(path(resource)).json() == changed
 
 
-@pytest.mark.parametrize("name", first_in_ci("set image", "scale", "apply", "owner"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", ["set image", "scale", "apply", "owner"])
 def test_a_controller_or_another_field_does_not_void_the_approval(start, tenant, objects, patch, name):
     tenant.set_rules(GATED)
     process = start(COMMANDS[name][2])

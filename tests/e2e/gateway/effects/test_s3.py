@@ -6,7 +6,7 @@ import pytest
 
 from approvals.rules.tenant import Run
 from harness import wait_until
-from harness.selection import first_in_ci, in_ci
+from harness.selection import in_ci
 
 from ..presets.exec_support import approve, output
 from ..presets.seaweedfs import HOST, SECRET_KEY, aws_program
@@ -99,6 +99,7 @@ def test_work_beside_a_protected_folder_passes(start, tenant, server, bucket):
     assert server.keys(bucket) == ["keep/a", "keeper"]
 
 
+@pytest.mark.long
 def test_parallel_deletes_through_two_replicas_remove_exactly_the_budget(
     start, make_replica, tenant, server, bucket
 ):
@@ -133,12 +134,13 @@ def test_a_batch_counts_each_key(start, tenant, server, bucket):
     assert len(server.keys(bucket)) == 11 + len(OBJECTS)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("before", "after", "diff"),
-    first_in_ci(
+    [
         ("one\ntwo\n", "one\n2\n", ["@@ -1,2 +1,2 @@", " one", "-two", "+2"]),
         ('{"a": 1, "b": {"c": 2}}', '{"b": {"c": 3}, "a": 1}', ["-b.c: 2", "+b.c: 3"]),
-    ),
+    ],
     ids=["text", "JSON"],
 )
 def test_an_upload_shows_its_diff(start, tenant, server, bucket, before, after, diff):

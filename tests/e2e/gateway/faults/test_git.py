@@ -3,7 +3,6 @@
 import pytest
 
 from harness import wait_until
-from harness.selection import in_ci
 
 from ..presets.git_servers import HOST, OWNER
 from .faulty_site import NEVER_SETTLES, SETTLES_SOON, cases
@@ -32,7 +31,7 @@ def site(request):
     return GitSite(request)
 
 
-@pytest.mark.matrix_except("update-*")
+@pytest.mark.matrix
 @cases(
     dict.fromkeys(PUSHES, AMBIGUOUS) | dict.fromkeys(["update", "retried"], AMBIGUOUS | NO_EFFECT),
     "update-lost-response",
@@ -54,6 +53,7 @@ def test_a_lost_rejection_is_not_reported_as_a_success(site):
     assert (site.history()[0], site.history("topic")[0]) == ("second", "mine")
 
 
+@pytest.mark.matrix
 def test_a_resend_does_not_overwrite_a_later_push(site):
     site.configure(SETTLES_SOON)
     site.injector.inject(
@@ -63,6 +63,7 @@ def test_a_resend_does_not_overwrite_a_later_push(site):
     assert site.history("topic") == ["first"]
 
 
+@pytest.mark.matrix
 def test_an_abandoned_push_is_sent_again_after_another_run_has_undone_it(site):
     push = "git -C work push origin main:new"
     site.agent.run(COMMIT)
@@ -72,7 +73,8 @@ def test_an_abandoned_push_is_sent_again_after_another_run_has_undone_it(site):
     assert site.history("new")[0] == "mine"
 
 
-@pytest.mark.parametrize("refused", in_ci(["every-request", "push", "fetch"], "every-request"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("refused", ["every-request", "push", "fetch"])
 def test_a_wrong_token_at_the_gateway_leaves_the_stored_password(site, refused):
     stored = f"https://{OWNER}:own-password@{HOST}\n"
     site.files = {**site.files, ".git-credentials": stored}

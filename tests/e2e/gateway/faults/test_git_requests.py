@@ -82,6 +82,7 @@ def test_a_compressed_push_is_checked_like_any_other(site):
     assert site.history()[:2] == ["mine", "theirs"]
 
 
+@pytest.mark.matrix
 def test_a_push_with_broken_compression_is_not_sent(site):
     site.agent.run(COMMIT)
     for compress in (bytes, lambda body: gzip.compress(body)[:-40]):
@@ -106,6 +107,7 @@ def test_a_cookie_file_does_not_stop_git(site):
     assert not any("cookie" in request.headers for request in site.injector.requests)
 
 
+@pytest.mark.matrix_except("alone")
 @pytest.mark.parametrize("has_api", [False, True], ids=["alone", "beside-the-api"])
 def test_a_release_is_downloaded_without_the_gateways_credential(site, has_api):
     site.publish()
@@ -159,6 +161,7 @@ def serve_lfs(site, item, content):
     serve(site, "GET", item["oid"], Reply(200, content))
 
 
+@pytest.mark.matrix
 def test_a_read_that_is_passed_on_uses_and_keeps_the_users_own_password(site):
     item = commit_lfs_pointer(site, b"large")
     stored = f"https://{OWNER}:own-password@{HOST}\n"

@@ -7,7 +7,6 @@ import pytest
 
 from harness import Api, wait_until
 from harness.gateway import Reply
-from harness.selection import in_ci
 
 from ..collisions.github_site import ENV, ISSUE, REPOSITORY, github_certificate, populate  # noqa: F401
 from ..collisions.rows import Case
@@ -126,7 +125,7 @@ def for_each_client(faults, *writes):
     return {f"{client}-{write}": faults for client in CLIENTS for write in writes}
 
 
-@pytest.mark.matrix_except("gh-branch-*")
+@pytest.mark.matrix
 @cases(
     for_each_client(AMBIGUOUS, "edit")
     | for_each_client(AMBIGUOUS | {"query-timeout": GRAPHQL_TIMEOUT}, "close")
@@ -145,6 +144,7 @@ def test_a_create_that_landed_is_not_made_again(site, write, fault):
     assert (direct.effects, fenced.effects) == (2, 1)
 
 
+@pytest.mark.matrix
 def test_a_create_that_may_have_landed_is_not_sent_again(site):
     # A direct retry would succeed here, but it is not safe: the client sees the same as in the test above.
     site.injector.inject(NETWORK_FAULTS["lost-request"], is_write)
@@ -153,7 +153,7 @@ def test_a_create_that_may_have_landed_is_not_sent_again(site):
     assert len(site.injector.received(is_write)) == 1
 
 
-@pytest.mark.matrix_except("gh-*")
+@pytest.mark.matrix
 @cases(
     for_each_client(NO_EFFECT | {"renamed": Fault(False, moved)}, "create", "edit")
     # PyGithub takes a 307 for a success, also without the gateway.
@@ -179,7 +179,7 @@ def test_a_write_follows_the_redirect_of_a_renamed_repository(site):
     assert len(site.github.widgets.issues) == 4 and "unknown" not in site.states()
 
 
-@pytest.mark.matrix_except("file")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("first", "second"),
     [("gh issue close 1", "gh issue reopen 1"), (put_file("one"), put_file("two"))],
@@ -204,7 +204,8 @@ TOGGLES = {
 }
 
 
-@pytest.mark.parametrize("toggle", in_ci(TOGGLES, "close"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("toggle", TOGGLES)
 def test_an_abandoned_update_is_sent_again_after_the_run_has_undone_it(site, toggle):
     do, undo = TOGGLES[toggle]
     site.abandon(do)
@@ -224,6 +225,7 @@ def test_an_abandoned_update_is_not_replayed_after_another_run_has_undone_it(sit
     assert site.github.widgets.find(1).state == "closed"
 
 
+@pytest.mark.matrix
 def test_an_abandoned_create_is_replayed_even_after_other_writes(site):
     comment = "gh issue comment 1 --body once"
     site.abandon(comment)

@@ -7,7 +7,6 @@ import threading
 import pytest
 
 from harness import wait_until
-from harness.selection import in_ci
 
 from ..collisions.actors import assert_stale
 from ..collisions.kubernetes_testbed import APPLY, GET, HELM, KUBECTL, Namespace, deployment
@@ -132,6 +131,7 @@ def site(request):
     return Site(request)
 
 
+@pytest.mark.matrix_except("generated-name-lost-response")
 @pytest.mark.parametrize(("command", "fault"), CASES)
 def test_a_fault_is_never_worse(request, command, fault):
     site = Site(request, "settle_ms = 1000\n" + ("timeout_ms = 3000" if FAULTS[fault].stalls else ""))
@@ -149,8 +149,9 @@ def test_a_fault_in_the_record_of_a_release_is_never_worse(request, fault, nth):
     compare(*site.run_both_ways(COMMANDS["helm"], FAULTS[fault], is_record, nth=nth))
 
 
-@pytest.mark.parametrize("lands", in_ci([True, False], True))
-@pytest.mark.parametrize("command", in_ci(UNREPEATABLE, "json-patch"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("lands", [True, False])
+@pytest.mark.parametrize("command", UNREPEATABLE)
 def test_a_retry_that_could_have_a_second_effect_is_not_sent(site, command, lands):
     fault = status(504, TIMED_OUT, retries=True, lands=lands)
     direct, fenced = site.run_both_ways(COMMANDS[command], fault)
@@ -161,7 +162,8 @@ def test_a_retry_that_could_have_a_second_effect_is_not_sent(site, command, land
     assert "ask a person to check the upstream" in fenced.output
 
 
-@pytest.mark.parametrize("unseen_changes", in_ci(["reject", "warn"], "warn"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("unseen_changes", ["reject", "warn"])
 def test_a_resend_does_not_undo_an_outside_change(request, unseen_changes):
     site = Site(request, "settle_ms = 2000")
     site.unseen_changes = unseen_changes
@@ -173,6 +175,7 @@ def test_a_resend_does_not_undo_an_outside_change(request, unseen_changes):
     assert site.field("spec.replicas") == 0
 
 
+@pytest.mark.matrix
 def test_kubectl_does_not_retry_a_denial_as_a_conflict(site):
     site.tenant.set_rules({"scope": "k8s/**", "approval": "per_operation"})
     scale = site.agent.start(f"{SCALE}=3")
@@ -201,9 +204,9 @@ def give_up_on(site, command, matches=changes_deployment):
 READS = {"object": GET, "table": f"{KUBECTL} get deployment web", "list": f"{KUBECTL} get deployments"}
 
 
-@pytest.mark.matrix_except("*-outside")
+@pytest.mark.matrix
 @pytest.mark.parametrize("rival", ["run", "outside"])
-@pytest.mark.parametrize("read", in_ci(READS, "table"))
+@pytest.mark.parametrize("read", READS)
 def test_scaling_again_after_a_later_change_is_a_new_write(site, read, rival):
     site.unseen_changes = "reject" if read == "object" else "warn"
     give_up_on(site, f"{SCALE}=3")
@@ -216,6 +219,7 @@ def test_scaling_again_after_a_later_change_is_a_new_write(site, read, rival):
     assert site.field("spec.replicas") == 3
 
 
+@pytest.mark.matrix
 def test_scaling_again_without_a_read_is_rejected_and_not_swallowed(site):
     give_up_on(site, f"{SCALE}=3")
     site.rival.run(f"{SCALE}=0")
@@ -224,13 +228,15 @@ def test_scaling_again_without_a_read_is_rejected_and_not_swallowed(site):
     assert site.field("spec.replicas") == 0
 
 
-@pytest.mark.parametrize("command", in_ci([*UNREPEATABLE, "scale"], "json-patch"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("command", [*UNREPEATABLE, "scale"])
 def test_a_retry_without_a_later_change_is_replayed(site, command):
     give_up_on(site, COMMANDS[command])
     site.agent.run(COMMANDS[command])
     assert (site.effects(), len(site.relay.landed(changes_deployment))) == (1, 1)
 
 
+@pytest.mark.matrix
 def test_the_retry_of_a_secret_succeeds_although_its_response_is_not_stored(site):
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}, "stringData": {"a": "b"}}
     site.files["secret.yaml"] = json.dumps(secret)
@@ -248,7 +254,8 @@ MISTAKES = {
 }
 
 
-@pytest.mark.parametrize("message", in_ci(MISTAKES, "field not declared in schema"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("message", MISTAKES)
 def test_a_mistake_with_status_500_does_not_hold_back_its_correction(site, message):
     direct = site.direct().attempt(MISTAKES[message])
     assert message in direct.stderr and site.relay.exchanges[-1][1].status == 500
@@ -260,7 +267,8 @@ def test_a_mistake_with_status_500_does_not_hold_back_its_correction(site, messa
     assert site.tag() == "v2"
 
 
-@pytest.mark.parametrize("command", in_ci(["create", "delete", *UNREPEATABLE], "create"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("command", ["create", "delete", *UNREPEATABLE])
 def test_a_write_that_a_broken_webhook_stopped_can_be_repeated(site, command):
     name, hooks = site.env["NS"], "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
     rule = {"operations": ["*"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"]}
@@ -287,9 +295,10 @@ def test_a_write_that_a_broken_webhook_stopped_can_be_repeated(site, command):
     assert site.effects() == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "fault",
-    [status(500, "etcdserver: request timed out"), pytest.param(LOST_REQUEST, marks=pytest.mark.matrix)],
+    [status(500, "etcdserver: request timed out"), LOST_REQUEST],
     ids=["etcd timeout", "lost request"],
 )
 def test_a_write_that_may_still_land_holds_back_the_next(site, fault):
@@ -301,10 +310,8 @@ def test_a_write_that_may_still_land_holds_back_the_next(site, fault):
     assert site.effects() == 0
 
 
-@pytest.mark.matrix_except("apply")
-@pytest.mark.parametrize(
-    "command", in_ci(["create", "apply", "replace", "scale", "delete"], "create", "apply")
-)
+@pytest.mark.matrix
+@pytest.mark.parametrize("command", ["create", "apply", "replace", "scale", "delete"])
 def test_a_write_that_has_landed_does_not_hold_back_the_next(site, command):
     injection = site.relay.inject(LOST_RESPONSE, changes_deployment)
     site.agent.attempt(COMMANDS[command])

@@ -105,15 +105,13 @@ def test_a_write_of_unknown_outcome_does_no_worse_under_exec(s3, case):
     run_both_ways(s3, case)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "case",
-    in_ci(
-        cases(["put"], WITHOUT_EFFECT)
-        + cases(["edit", "batch", "aws-cp", "rclone"], ["SlowDown", "RequestTimeout"])
-        + cases(["edit"], ["ConditionalRequestConflict"])
-        + cases(["copy", "complete"], ["200-SlowDown"]),
-        "put RequestTimeout",
-    ),
+    cases(["put"], WITHOUT_EFFECT)
+    + cases(["edit", "batch", "aws-cp", "rclone"], ["SlowDown", "RequestTimeout"])
+    + cases(["edit"], ["ConditionalRequestConflict"])
+    + cases(["copy", "complete"], ["200-SlowDown"]),
 )
 def test_an_error_without_effect_holds_back_neither_its_retry_nor_the_next_write(s3, tenant, case):
     s3.options += "\nsettle_ms = 3600000"
@@ -137,15 +135,15 @@ def test_the_bucket_creation_before_an_upload_does_no_worse_under_exec(s3, name)
     compare(run(s3.direct(), "direct"), run(s3.under_exec(), "fenced"))
 
 
-@pytest.mark.parametrize(
-    "case", in_ci(cases(["put", "complete"], ["lost-response", "InternalError"]), "put InternalError")
-)
+@pytest.mark.matrix
+@pytest.mark.parametrize("case", cases(["put", "complete"], ["lost-response", "InternalError"]))
 def test_the_next_write_does_not_wait_once_no_copy_can_still_land(s3, case):
     s3.options += "\nsettle_ms = 3600000"
     run_both_ways(s3, case)
     s3.rival_run().put("fenced", b"next")
 
 
+@pytest.mark.matrix
 def test_a_wrong_key_at_the_gateway_is_reported_as_the_gateways(s3):
     s3.key_id = "AKIDUNKNOWN"
     finished = s3.under_exec().attempt(boto3('s3.put_object(Bucket="BUCKET", Key="a")'))

@@ -108,6 +108,7 @@ def site(request, localstripe):
     return StripeSite(request, localstripe)
 
 
+@pytest.mark.matrix_except("node-charge-retryable-400")
 @cases(
     {f"{library}-{write}": FAULTS for library in ("python", "node") for write in WRITES},
     "python-charge-lost-response",
@@ -121,6 +122,7 @@ def test_a_write_is_never_worse_and_does_not_hold_back_the_next(site, write, fau
     site.agent.run(NEXT_UPDATE)
 
 
+@pytest.mark.matrix_except("10")
 @pytest.mark.parametrize(
     "key", in_ci(["order-42", '"order 42"', "k" * 255], "order-42", '"order 42"'), ids=len
 )
@@ -142,6 +144,7 @@ def test_a_principal_whose_key_is_in_use_gets_the_others_charge(site):
     assert [json.loads(output(each)) for each in commands] == site.stripe.items("charges") * 2
 
 
+@pytest.mark.matrix
 def test_requests_without_a_key_get_one_each_and_keep_it_in_a_resend(site):
     site.injector.inject(LOST_RESPONSE)
     site.agent.run(f"{curl_charge()}; {curl_charge()}")
@@ -171,6 +174,7 @@ def test_a_declined_card_is_reported_although_a_message_was_lost(site, fault):
     assert declined["code"] == "card_declined" and "unknown" not in site.states()
 
 
+@pytest.mark.matrix
 def test_a_stored_server_error_is_unknown_but_holds_back_nothing(site):
     site.api.execute = lambda _: stripe_error(500, "api_error", should_retry=False)
     assert site.same_results(UPDATE)[0]["status"] == 500
@@ -195,6 +199,7 @@ def test_api_v2_executes_a_failed_request_again(site):
     assert (failed["status"], created["id"]) == (424, "acct_1")
 
 
+@pytest.mark.matrix
 def test_creates_and_updates_are_told_apart_in_every_shape_of_path(site):
     expected = {
         "v1/apple_pay/domains": "create",

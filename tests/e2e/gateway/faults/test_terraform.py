@@ -88,7 +88,8 @@ def test_a_save_that_succeeds_on_its_last_retry_is_never_worse(apply_both_ways, 
     assert apply_both_ways(FAULTS[fault], "POST", times=2).succeeded
 
 
-@pytest.mark.parametrize("fault", in_ci(["lost-response", "504-after-landing", "429"], "lost-response"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("fault", ["lost-response", "504-after-landing", "429"])
 def test_the_next_apply_does_not_wait_after_a_save_whose_outcome_is_known(injector, start, fault):
     injection = injector.inject(FAULTS[fault])
     succeeded(start("first", APPLY))

@@ -20,6 +20,7 @@ def test_other_repositories_and_their_worktrees_need_no_set_up(shared_user, git_
     assert len(shared_user.background()) == 2
 
 
+@pytest.mark.matrix
 def test_git_clean_finds_nothing_to_delete(shared_user):
     shared_user.run(f"{GIT} fetch")
     assert shared_user.run("git clean -fdx") == ""
@@ -56,6 +57,7 @@ def test_a_second_host_is_served_at_once_and_can_be_removed(user, tmp_path, clea
     user.assert_protected()
 
 
+@pytest.mark.matrix
 def test_removing_the_last_upstream_ends_the_set_up(user, git_server):
     secret = user.secret_file("code")
     user.run("ringfence health; ringfence gateway remove code --global")

@@ -123,6 +123,7 @@ def test_an_unusable_context_is_rejected_with_the_cause(project, api):
     assert '"lab", "prod"' in project.fail_to_add("kubernetes --context absent", "", code=2)
 
 
+@pytest.mark.matrix
 def test_an_unusable_plugin_is_rejected_with_the_cause(project, api):
     write_kubeconfig(project, api.url, {"exec": EXEC})
     assert "/plugin" in project.fail_to_add(ADD, "")

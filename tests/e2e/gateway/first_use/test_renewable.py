@@ -83,6 +83,7 @@ def test_a_program_in_the_project_is_read_only_under_confinement(project, api, c
     assert "tools/starts" in writable and "tools/issue" not in writable
 
 
+@pytest.mark.matrix
 @only_aws
 def test_an_expiry_is_read_in_each_usual_format(project, plugin, arguments):
     # Go prints this for a time that is not set.

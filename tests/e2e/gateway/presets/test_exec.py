@@ -20,7 +20,6 @@ from harness import Api, Process, wait_until
 from harness.api import HTTP
 from harness.gateway import Reply
 from harness.ports import reserve_node_ports, reserve_port
-from harness.selection import in_ci
 from harness.wait import holds_for
 
 from ..http_support import AWS_FILES, BEARER, SECRET, aws_auth, result
@@ -96,6 +95,7 @@ def test_the_allow_list_has_the_allowed_and_the_leased_scopes(session, gateway, 
     assert len(upstream.requests) == 3
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("program", ["déploy (new).sh", "d" * 200], ids=["unusual", "long"])
 def test_any_program_name_gives_a_run_name(launch, tenant, tmp_path, program):
     (script := tmp_path / program).write_text("#!/bin/sh\necho ran\n")
@@ -137,6 +137,7 @@ def test_a_held_scope_keeps_the_command_from_starting(launch, gateway, tenant):
     assert sorted(map(usage, runs(tenant))) == ["active", "idle"]
 
 
+@pytest.mark.matrix
 def test_commands_with_one_run_credential_are_one_writer(launch, gateway, tenant, upstream):
     run = Run(tenant)
     joined = partial(launch, gateway, token=run.api.token)
@@ -170,6 +171,7 @@ def test_the_command_can_use_the_cli_as_its_run(session, gateway, tenant, binari
     assert command.env["RINGFENCE_GATEWAY_URL"].rstrip("/") == gateway.url
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "code"),
     [("exit 42", 42), ("exit 255", 255), ("kill -9 $$", 137)],
@@ -186,6 +188,7 @@ def test_arguments_and_standard_input_reach_the_command(launch, gateway, binarie
     assert output(process) == "input\n[--allow][][a b][--][*]"
 
 
+@pytest.mark.matrix_except("SIGTERM")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda each: each.name)
 def test_a_command_can_still_write_while_it_handles_a_signal(launch, gateway, tenant, upstream, number):
     script = """trap '"$@"; exit 7' INT TERM HUP; echo ready >&2; while :; do sleep 0.05; done"""
@@ -231,6 +234,7 @@ def test_a_daemon_can_start_node_after_exec_has_ended(launch, gateway, cleanup, 
     assert {file.suffix for file in kept} <= {".pem", ".jks"}
 
 
+@pytest.mark.matrix
 def test_a_temporary_path_too_long_for_a_socket_is_harmless(launch, gateway, upstream, tmp_path):
     # The path of a Unix socket is limited to 107 bytes.
     (directory := tmp_path / ("a directory " + "x" * 100)).mkdir()
@@ -265,6 +269,7 @@ def test_an_address_that_is_not_a_gateway_is_named(launch, tenant, upstream, ser
     assert all(usage(run) == "idle" for run in runs(tenant))
 
 
+@pytest.mark.matrix
 def test_the_option_overrides_the_gateway_variable(launch, gateway):
     env = {"RINGFENCE_GATEWAY_URL": f"http://127.0.0.1:{reserve_port()}"}
     assert "number" in output(launch(None, put(), "--gateway", f"{gateway.url}/", env=env))
@@ -357,6 +362,7 @@ def test_a_default_directory_that_others_can_write_is_not_used(local, config_fil
     fails(local("exec", "--", "echo", "ran"), 2)
 
 
+@pytest.mark.matrix
 def test_a_restart_replaces_or_removes_the_gateway_s_address(local, config_file):
     port = reserve_node_ports()
     for _ in range(2):
@@ -367,6 +373,7 @@ def test_a_restart_replaces_or_removes_the_gateway_s_address(local, config_file)
     fails(local("exec", "--", "echo", "ran"), 2, "--gateway")
 
 
+@pytest.mark.matrix
 def test_the_sample_store_rejects_a_stale_write(local, binaries, tmp_path):
     up(local, "--sample")
     note = "https://notes.test/plan"
@@ -422,6 +429,7 @@ def test_the_command_gets_no_credential_but_its_run_s(make_gateway, session, ten
         assert not [name for name, text in places.items() if any(form in text for form in forms)]
 
 
+@pytest.mark.matrix
 def test_after_a_freeze_the_next_write_fails_with_the_reason(session, gateway, tenant, upstream):
     command = session(gateway)
     assert command.put().status == 200
@@ -474,6 +482,7 @@ def test_a_denied_write_fails_with_the_reason(launch, gateway, tenant, upstream)
     assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
+@pytest.mark.matrix
 def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES | {"approve_within_ms": 1000})
     process = launch(gateway, put())
@@ -482,6 +491,7 @@ def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstre
     assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
+@pytest.mark.matrix_except("revoke")
 @pytest.mark.parametrize("action", ["freeze", "revoke"])
 def test_a_freeze_or_a_revoke_ends_a_held_write(launch, gateway, tenant, upstream, action):
     tenant.set_rules(GATED_FILES)
@@ -495,6 +505,7 @@ def test_a_freeze_or_a_revoke_ends_a_held_write(launch, gateway, tenant, upstrea
     assert rejection(process) and upstream.writes == []
 
 
+@pytest.mark.matrix
 def test_a_held_write_delays_no_other_request(session, gateway, tenant, background):
     tenant.set_rules(GATED_FILES)
     command = session(gateway)
@@ -505,9 +516,10 @@ def test_a_held_write_delays_no_other_request(session, gateway, tenant, backgrou
     assert held.result().status == 200
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "headers",
-    in_ci([(), ("--header", "Transfer-Encoding: chunked")], ("--header", "Transfer-Encoding: chunked")),
+    [(), ("--header", "Transfer-Encoding: chunked")],
     ids=["sized", "chunked"],
 )
 def test_a_large_held_body_arrives_intact(session, gateway, tenant, upstream, background, scratch, headers):
@@ -522,6 +534,7 @@ def test_a_large_held_body_arrives_intact(session, gateway, tenant, upstream, ba
     wait_until("the copy is removed", lambda: all(each.stat().st_size < MIB for each in temporary.rglob("*")))
 
 
+@pytest.mark.matrix_except("before*")
 @pytest.mark.parametrize("retry", ["before the approval", "after the approval"])
 def test_a_client_that_gives_up_and_retries_needs_one_approval(
     session, gateway, tenant, upstream, background, retry
@@ -553,6 +566,7 @@ def test_the_end_of_the_command_withdraws_its_request_for_approval(launch, gatew
     assert (tenant.approver.items("/v1/approvals", state="pending"), upstream.writes) == ([], [])
 
 
+@pytest.mark.matrix_except("()")
 @pytest.mark.parametrize("options", [(), ("--scope", "ops/files/a")], ids=str)
 def test_a_run_waits_for_admission(launch, gateway, tenant, upstream, options):
     tenant.set_rules(ADMISSION)

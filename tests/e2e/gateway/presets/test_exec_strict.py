@@ -59,6 +59,7 @@ def test_a_retry_lists_the_writes_instead_of_repeating_them(work, gateway, upstr
     assert line in cli("show", "restock").splitlines()
 
 
+@pytest.mark.matrix_except("plain")
 @pytest.mark.parametrize("_mode", ["plain", pytest.param("confined", marks=pytest.mark.confined)])
 def test_a_resumed_command_gets_the_history_and_its_writes_are_new(work, gateway, upstream, _mode):
     script = f"{SHOW_HISTORY} && {SEND} -o /dev/null -d ann {TICKETS}"
@@ -74,6 +75,7 @@ def test_a_resumed_command_gets_the_history_and_its_writes_are_new(work, gateway
     assert [write.body for write in upstream.writes] == [b"ann", b"ann"]
 
 
+@pytest.mark.matrix
 def test_the_history_has_each_outcome_and_no_query(work, gateway, upstream, cli, job):
     upstream.script(Reply(201), Reply(422), DROP)
     script = f"for name in ann bob eve; do {SEND} -d $name '{TICKETS}?code=hunter2'; done"
@@ -85,6 +87,7 @@ def test_the_history_has_each_outcome_and_no_query(work, gateway, upstream, cli,
         assert "hunter2" not in text
 
 
+@pytest.mark.matrix_except("402-True")
 @pytest.mark.parametrize(("last_status", "warns"), [(402, True), (201, False)])
 def test_finishing_warns_if_a_write_stayed_rejected(work, gateway, upstream, last_status, warns):
     upstream.script(Reply(402), Reply(last_status))
@@ -114,6 +117,7 @@ def test_only_a_command_that_started_prevents_a_retry(work, launch, job):
     assert output(retry, 3) == "" and "not recorded" in retry.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.confined
 def test_a_confined_command_that_cannot_start_permits_a_retry(work, launch, job, gateway):
     output(launch(gateway, ["./missing"], "--assignment", job), 127)
@@ -121,6 +125,7 @@ def test_a_confined_command_that_cannot_start_permits_a_retry(work, launch, job,
     assert output(work("echo ran", gateway=gateway), 3) == ""
 
 
+@pytest.mark.matrix_except("finishes")
 @pytest.mark.parametrize(("code", "printed"), [(0, ""), (1, "ran\n")], ids=["finishes", "fails"])
 def test_a_second_delivery_waits_for_the_holder(hold, work, code, printed):
     holder, second = hold(), work("echo ran", "--resume")

@@ -197,7 +197,8 @@ def test_the_server_requires_its_credential(seeded):
         assert HTTP.get(url, headers=headers).status_code == 401
 
 
-@pytest.mark.parametrize("version", in_ci([2, 0], 2))
+@pytest.mark.matrix
+@pytest.mark.parametrize("version", [2, 0])
 def test_clone_with_20_branches_then_fetch_and_push(compare, server, version):
     def scenario(side):
         side.local("config", "--global", "protocol.version", version, directory=".")
@@ -301,6 +302,7 @@ def test_a_missing_repository_is_reported_as_by_the_server(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_a_push_that_a_hook_rejects_is_recorded_as_failed(compare, tenant):
     def scenario(side):
         first = side.init()
@@ -375,6 +377,7 @@ def test_each_spelling_of_a_repository_has_one_resource_id(seeded, make_client, 
     assert [each["resource"] for each in operations(tenant)] == [f"{repository}/refs/heads/agent/fix"] * 2
 
 
+@pytest.mark.matrix
 def test_a_push_to_a_gated_branch_waits_for_approval(seeded, make_client, repository, tenant):
     tenant.set_rules({"scope": f"{repository}/refs/heads/main", "approval": "per_operation"})
     client, old = make_client(), seeded.refs()["heads/main"]
@@ -392,6 +395,7 @@ def test_a_push_to_a_gated_branch_waits_for_approval(seeded, make_client, reposi
     assert (client.refs()["heads/main"], tenant.state(operation)) == (new, "succeeded")
 
 
+@pytest.mark.matrix
 def test_a_deletion_is_marked_and_its_denial_is_printed(seeded, make_client, repository, tenant):
     tenant.set_rules({"scope": f"{repository}/refs/heads/release", "approval": "per_operation"})
     client, before = make_client(), seeded.refs()
@@ -422,6 +426,7 @@ def test_an_approved_push_does_not_overwrite_a_later_one(seeded, make_client, re
     assert (client.refs()["heads/main"], tenant.state(operation)) == (later, "failed")
 
 
+@pytest.mark.matrix
 @only_http_backend
 def test_a_push_waits_for_a_lease_on_any_of_its_refs(seeded, make_client, repository, tenant):
     client, before, holder = make_client(), seeded.refs(), Run(tenant).api

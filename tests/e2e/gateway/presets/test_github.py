@@ -184,6 +184,7 @@ def test_the_mock_is_held_to_the_openapi_document():
         openapi.operation("DELETE", f"{REPO}/issues")
 
 
+@pytest.mark.matrix
 @clients(
     "gh",
     gh="""
@@ -260,6 +261,7 @@ def test_file_paths_may_have_slashes(compare, direct, fenced, tenant, command):
     assert removed == (f"{WIDGETS}/contents/notes/old.md", "delete", "succeeded")
 
 
+@pytest.mark.matrix
 @clients(
     "gh",
     gh=f"""
@@ -293,6 +295,7 @@ def test_refs_may_have_slashes(compare, fenced, tenant, command):
     ]
 
 
+@pytest.mark.matrix_except("*%2F*")
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -388,6 +391,7 @@ MUTATIONS = {
 }
 
 
+@pytest.mark.matrix_except("named_mutation")
 @pytest.mark.parametrize("arguments", QUERIES.values(), ids=QUERIES)
 def test_a_graphql_query_is_a_read(compare, tenant, arguments):
     [line] = compare(gh(f"gh api graphql {arguments}"), "--allow", "github/_graphql/query")
@@ -406,6 +410,7 @@ def test_a_graphql_mutation_is_a_write(compare, fenced, tenant, arguments):
     assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "succeeded")]
 
 
+@pytest.mark.matrix
 def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
     command = gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true")
     [line] = compare(command, notice=r"ringfence: the outcome of POST \S+ is unknown: .*\n")
@@ -445,7 +450,7 @@ def give_up_and_retry(command):
     """
 
 
-@pytest.mark.matrix_except("gh_issue*")
+@pytest.mark.matrix
 @clients(
     "gh_api",
     "gh_issue_create",
@@ -510,6 +515,7 @@ def test_a_stale_edit_is_rejected_until_the_issue_is_read_again(direct, fenced, 
     assert fenced.titles() == ["old, theirs, mine"]
 
 
+@pytest.mark.matrix_except("gh_by_id")
 @clients(
     "gh_read",
     "gh_write",

@@ -269,7 +269,8 @@ def compare(apiserver, direct, run, namespace):
     return compare
 
 
-@pytest.mark.parametrize("side", first_in_ci("client", "server"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("side", ["client", "server"])
 def test_apply_is_the_same_as_directly(compare, writes, mode, side):
     apply = f"kubectl -n $NS apply --server-side={str(side == 'server').lower()}"
     compare(f"{apply} -f first.yaml -f web.yaml")
@@ -284,6 +285,7 @@ def test_apply_is_the_same_as_directly(compare, writes, mode, side):
     ]
 
 
+@pytest.mark.matrix
 def test_create_in_protobuf_is_the_same_as_directly(compare, run, writes):
     compare("kubectl -n $NS create configmap settings --from-literal=mode=first")
     compare("kubectl -n $NS create deployment web --image=images.test/web")
@@ -359,6 +361,7 @@ def test_a_client_library_writes_through_the_gateway(
     assert (mode(), writes()) == ("first", ["create k8s/NS/configmaps/settings"])
 
 
+@pytest.mark.matrix
 def test_objects_with_generated_names_are_all_created(run, home, apiserver, namespace):
     (home / "job.yaml").write_text("apiVersion: v1\nkind: ConfigMap\nmetadata: {generateName: job-}\n")
     create = "kubectl -n $NS create -f job.yaml -o name"
@@ -411,6 +414,7 @@ def test_the_api_server_reports_an_outdated_update_itself(compare, mode):
     assert mode() == "second"
 
 
+@pytest.mark.long
 def test_diff_dry_runs_and_reviews_are_reads(compare, tenant, writes, mode, namespace):
     compare("kubectl -n $NS apply -f first.yaml")
     # A write would wait for this lease.
@@ -496,6 +500,7 @@ def test_a_run_limited_to_a_namespace_has_discovery_and_works_there(compare, mod
     assert mode() == "first"
 
 
+@pytest.mark.matrix_except("*--all-namespaces")
 @pytest.mark.parametrize(
     "command",
     [
@@ -556,6 +561,7 @@ def test_a_write_that_waits_too_long_names_the_holder(start_gateway, run, tenant
     assert mode() is None
 
 
+@pytest.mark.matrix
 def test_deleting_a_namespace_waits_for_a_lease_on_an_object_in_it(start, tenant, apiserver, namespace):
     other = holder(tenant, f"k8s/{namespace}/configmaps/settings")
     deletion = start("kubectl delete namespace $NS --wait=false")
@@ -567,6 +573,7 @@ def test_deleting_a_namespace_waits_for_a_lease_on_an_object_in_it(start, tenant
     assert apiserver.get(f"/api/v1/namespaces/{namespace}").json()["status"]["phase"] == "Terminating"
 
 
+@pytest.mark.matrix_except("*--as=reader delete*")
 @pytest.mark.parametrize(
     "command",
     [
@@ -641,11 +648,10 @@ def test_a_narrowed_preset_rejects_other_actions(start_gateway, run, mode):
     assert mode() == "first"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("address", "location"),
-    first_in_ci(
-        ("name", "default"), ("loopback", "KUBECONFIG"), ("name", "KUBECONFIG"), ("loopback", "default")
-    ),
+    [("name", "default"), ("loopback", "KUBECONFIG"), ("name", "KUBECONFIG"), ("loopback", "default")],
 )
 def test_the_kubeconfig_of_the_user_keeps_its_contexts(
     start_gateway, run, apiserver, ca_file, home, namespace, mode, writes, cleanup, address, location
@@ -725,11 +731,13 @@ def approve(start, tenant):
     return approve
 
 
+@pytest.mark.matrix
 def test_the_approver_sees_the_data_of_a_config_map(approve, mode):
     assert '"first"' in approve("kubectl -n $NS apply -f first.yaml")
     assert mode() == "first"
 
 
+@pytest.mark.matrix_except("first apply")
 @pytest.mark.parametrize(
     ("exists", "command"),
     [

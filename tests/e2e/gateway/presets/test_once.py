@@ -94,6 +94,7 @@ def project(launch, tenant, tmp_path):
     return Project(launch, tenant, tmp_path / "project")
 
 
+@pytest.mark.matrix_except("42-failed")
 @pytest.mark.parametrize(("code", "state"), [(0, "succeeded"), (42, "failed")])
 def test_a_finished_key_reports_its_outcome_and_runs_nothing(project, tenant, code, state):
     project.write("code", str(code))
@@ -107,6 +108,7 @@ def test_a_finished_key_reports_its_outcome_and_runs_nothing(project, tenant, co
     assert [run["state"] for run in runs(tenant)] == ["ended"] * 3
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("code", [127, 137, 255])
 def test_any_exit_code_of_a_command_that_ran_is_a_failure(project, code):
     project.write("code", str(code))
@@ -175,6 +177,7 @@ def retry(launch, tenant, tmp_path):
     return Project(launch, tenant, tmp_path / "retry")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("code", "state", "is_absolute"), [(0, "succeeded", True), (42, "failed", False)])
 def test_a_retry_in_another_directory_reports_the_first_outcome(project, retry, code, state, is_absolute):
     def deploy(checkout):
@@ -188,6 +191,7 @@ def test_a_retry_in_another_directory_reports_the_first_outcome(project, retry, 
     assert state == "failed" or "new key" not in second.stderr
 
 
+@pytest.mark.matrix
 def test_a_retry_in_another_directory_leaves_an_unfinished_command_alone(project, retry):
     first = project.begin()
     retry.replay(3, "running")
@@ -217,6 +221,7 @@ def test_an_approval_does_not_pass_to_another_directory(project, retry, tenant):
     retry.replay(0, "succeeded")
 
 
+@pytest.mark.matrix
 def test_an_invocation_whose_key_is_taken_over_advises_no_new_key(project, retry, tenant):
     tenant.set_rules(GATED)
     first = project.deploy()
@@ -228,6 +233,7 @@ def test_an_invocation_whose_key_is_taken_over_advises_no_new_key(project, retry
     assert "new key" not in first.stderr
 
 
+@pytest.mark.matrix
 def test_an_unanswered_approval_does_not_spend_the_key(project, retry, tenant):
     tenant.set_rules(GATED | {"approve_within_ms": 1000})
     for _ in range(2):
@@ -241,6 +247,7 @@ def test_an_unanswered_approval_does_not_spend_the_key(project, retry, tenant):
     retry.replay(0, "succeeded")
 
 
+@pytest.mark.matrix
 def test_the_longest_key_can_ask_again(project, tenant):
     tenant.set_rules(GATED | {"approve_within_ms": 1000})
     deploy = partial(project.deploy, key="k" * 255)
@@ -249,6 +256,7 @@ def test_the_longest_key_can_ask_again(project, tenant):
     assert [output(deploy()), output(deploy())] == ["deployed\n", ""]
 
 
+@pytest.mark.matrix
 def test_concurrent_invocations_in_two_directories_run_the_command_once(project, retry):
     processes = [each.deploy("--wait", "60s") for each in (project, retry) * 2]
     assert {process.wait() for process in processes} <= {0, 3}
@@ -276,6 +284,7 @@ def test_a_canceled_command_never_runs(project, tenant):
     assert project.starts == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=lambda each: each.name)
 def test_an_interrupted_wait_for_approval_keeps_the_key_usable(project, tenant, number):
     tenant.set_rules(GATED)
@@ -299,6 +308,7 @@ def test_a_held_lease_keeps_the_key_and_its_approval_usable(project, tenant):
     assert output(project.deploy()) == "deployed\n"
 
 
+@pytest.mark.matrix_except("wait")
 @pytest.mark.parametrize("options", [("--wait", "60s"), ()], ids=["wait", "no wait"])
 def test_concurrent_invocations_run_the_command_once(project, options):
     project.write("hold")
@@ -311,6 +321,7 @@ def test_concurrent_invocations_run_the_command_once(project, options):
     assert project.operation["state"] == "succeeded"
 
 
+@pytest.mark.matrix
 def test_concurrent_invocations_of_one_run_run_the_command_once(project, launch, binaries):
     once = f"'{binaries.ringfence}' exec --scope {RELEASE}:optimistic=deploy --once k -- ./deploy.sh"
     project.write("hold")
@@ -323,6 +334,7 @@ def test_concurrent_invocations_of_one_run_run_the_command_once(project, launch,
     assert sorted(output(process).splitlines()) == ["deployed", "exited 0", *["exited 3"] * 3]
 
 
+@pytest.mark.matrix_except("0")
 @pytest.mark.parametrize("leaver", [None, 0, 1])
 def test_invocations_that_wait_together_need_one_approval(project, tenant, leaver):
     tenant.set_rules(GATED)
@@ -369,7 +381,7 @@ def kill_command(project, _tenant, _process):
     os.kill(project.starts[0], signal.SIGKILL)
 
 
-@pytest.mark.matrix_except("*killed", "*revoked", "SIGTERM")
+@pytest.mark.matrix_except("exec killed")
 @pytest.mark.parametrize(
     ("interrupt", "code"),
     [
@@ -402,6 +414,7 @@ def test_a_command_that_exits_cleanly_after_a_signal_is_still_unknown(project):
     assert project.operation["state"] == "unknown"
 
 
+@pytest.mark.matrix_except("failed-1")
 @pytest.mark.parametrize(("state", "code"), [("succeeded", 0), ("failed", 1)])
 def test_one_at_a_time_blocks_the_successor_until_the_outcome_is_resolved(project, tenant, state, code):
     tenant.set_rules({"scope": "release/**", "one_at_a_time": True})
@@ -415,6 +428,7 @@ def test_one_at_a_time_blocks_the_successor_until_the_outcome_is_resolved(projec
     assert output(successor) == "deployed\n" and "unknown" not in successor.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("code", [127, 126])
 def test_a_command_that_cannot_start_keeps_its_key_and_its_approval(project, tenant, code):
     tenant.set_rules(GATED)
@@ -477,6 +491,7 @@ def session(launch, tmp_path):
     return partial(Session, launch, tmp_path)
 
 
+@pytest.mark.matrix_except("ops/files/a:optimistic")
 @pytest.mark.parametrize(
     "scope",
     in_ci(

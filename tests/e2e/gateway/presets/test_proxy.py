@@ -127,7 +127,8 @@ def test_the_default_hosts_are_the_address_and_a_test_name(make_gateway, session
     assert [request.headers["authorization"] for request in plain.requests] == ["Bearer own"]
 
 
-@pytest.mark.parametrize("client", first_in_ci("curl", "fetch"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", ["curl", "fetch"])
 def test_a_name_matches_in_any_case_and_on_any_port(session, gateway, upstream, client):
     command = session(gateway)
     for site in (f"https://{HOST}:8443", f"http://{HOST}:8080", f"https://{HOST.upper()}"):
@@ -135,6 +136,7 @@ def test_a_name_matches_in_any_case_and_on_any_port(session, gateway, upstream, 
     assert len(upstream.writes) == 3
 
 
+@pytest.mark.matrix
 def test_the_user_s_node_options_still_apply(session, gateway, upstream, tmp_path):
     (hook := tmp_path / "hook.cjs").write_text("console.log('own hook')")
     with tempfile.TemporaryDirectory(prefix="a b") as directory:
@@ -142,6 +144,7 @@ def test_the_user_s_node_options_still_apply(session, gateway, upstream, tmp_pat
         assert command.output(*CLIENTS["fetch"], FILE) == 'own hook\n{"number": 1}'
 
 
+@pytest.mark.matrix
 def test_clients_work_after_the_command_empties_its_temporary_directory(session, gateway, upstream):
     with tempfile.TemporaryDirectory() as directory:
         command = session(gateway, env={"TMPDIR": directory})
@@ -166,6 +169,7 @@ def test_one_connection_carries_successes_and_rejections(session, gateway, upstr
     assert (seen[1::2], len(upstream.requests)) == (["1", "0", "0", "0"], 3)
 
 
+@pytest.mark.matrix
 def test_a_response_keeps_its_status_headers_and_body(session, gateway, upstream, tmp_path):
     command, body = session(gateway), os.urandom(3 * MIB)
     upstream.default = Reply(206, body, {"ETag": '"v1"', "Content-Range": f"bytes 0-{len(body) - 1}/*"})
@@ -237,6 +241,7 @@ def test_plain_http_to_another_host_is_relayed_unchanged(session, gateway, plain
     assert command.process.stderr == ""
 
 
+@pytest.mark.matrix
 def test_one_connection_to_the_proxy_can_reach_several_hosts(session, gateway, upstream, plain):
     urls = (f"{plain.url}/first", f"http://{HOST}/ops/files/a", f"{plain.url}/second")
     session(gateway).output(*CURL, *PROXIED, "--fail", *urls)
@@ -245,6 +250,7 @@ def test_one_connection_to_the_proxy_can_reach_several_hosts(session, gateway, u
     assert [request.path for request in upstream.requests] == ["/ops/files/a"]
 
 
+@pytest.mark.matrix_except("https")
 @pytest.mark.parametrize("scheme", ["http", "https", "socks5h"])
 def test_other_hosts_are_reached_through_the_user_s_proxy(
     session, gateway, make_proxy, authority, plain, upstream, scheme
@@ -259,6 +265,7 @@ def test_other_hosts_are_reached_through_the_user_s_proxy(
     assert "proxy-authorization" not in request.headers and len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 def test_a_nested_exec_reaches_other_hosts(session, gateway, make_proxy, authority, binaries, upstream):
     proxy = make_proxy()
     nested = (binaries.ringfence, "exec", "--")
@@ -269,6 +276,7 @@ def test_a_nested_exec_reaches_other_hosts(session, gateway, make_proxy, authori
     assert (proxy.targets, len(upstream.writes)) == ([f"{OTHER_HOST}:443"], 2)
 
 
+@pytest.mark.matrix_except("http")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_refusal_by_the_user_s_proxy_is_reported(session, gateway, make_proxy, authority, scheme):
     command = session(gateway, env=behind(make_proxy().url(f"wrong-{PASSWORD}"), authority))
@@ -308,6 +316,7 @@ def certificates(file):
     return set(x509.load_pem_x509_certificates(Path(file).read_bytes()))
 
 
+@pytest.mark.matrix
 def test_https_works_after_the_clock_has_moved(session, gateway, tmp_path):
     command = session(gateway, env=(clock := Clock(tmp_path / "clock")).env)
     for offset_s in (0, -2 * 3600, 40 * DAY_S, 1000 * DAY_S, -40 * DAY_S):
@@ -343,6 +352,7 @@ def test_the_bundle_has_the_system_s_roots_by_default(session, gateway):
     assert set(system.get_ca_certs(binary_form=True)) < set(bundle.get_ca_certs(binary_form=True))
 
 
+@pytest.mark.matrix_except("https")
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_a_retry_after_a_timeout_has_one_effect(session, gateway, upstream, tenant, scheme):
     command, gate = session(gateway), upstream.hold(201, b"first")
@@ -360,6 +370,7 @@ def test_a_retry_after_a_timeout_has_one_effect(session, gateway, upstream, tena
     assert (command.curl(*create).status, len(upstream.requests)) == (201, 2)
 
 
+@pytest.mark.matrix
 def test_a_retry_by_fetch_after_an_abort_has_one_effect(launch, gateway, upstream):
     script = f"""
     const create = signal => fetch('{TICKETS}', {{ method: 'POST', body: 'disk full', signal }});

@@ -331,7 +331,8 @@ def test_aws_creates_lists_and_removes_a_bucket(server, make_client):
     assert name not in [each["Name"] for each in server.client.list_buckets()["Buckets"]]
 
 
-@pytest.mark.parametrize("style", in_ci(["path", "virtual"], "virtual"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("style", ["path", "virtual"])
 def test_boto3_handles_awkward_keys(compare, style):
     def scenario(side):
         results = side.boto3(
@@ -427,6 +428,7 @@ def test_boto3_gets_ranges_conditions_and_errors_from_the_server(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_boto3_sends_trailing_checksums(compare):
     def scenario(side):
         results = side.boto3("""
@@ -498,6 +500,7 @@ def test_the_command_never_has_the_credential(make_client):
     assert SECRET_KEY not in output and ACCESS_KEY_ID not in output
 
 
+@pytest.mark.matrix
 def test_only_a_download_of_the_content_clears_a_stale_read(make_client):
     first, second = make_client(), make_client()
     first.store({"plan": b"start", "template": b"template"})

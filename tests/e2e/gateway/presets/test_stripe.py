@@ -254,6 +254,7 @@ def test_a_refund_happens_once_if_the_library_retries_while_it_waits(fenced, ten
     assert operations(tenant) == REFUNDED
 
 
+@pytest.mark.matrix
 @libraries("python")
 def test_a_refund_happens_once_if_the_library_retries_a_slow_response(fenced, tenant, library):
     # Unlike Stripe, localstripe ignores idempotency keys, so it would execute a second copy.
@@ -267,6 +268,7 @@ def test_a_refund_happens_once_if_the_library_retries_a_slow_response(fenced, te
     assert operations(tenant) == REFUNDED
 
 
+@pytest.mark.matrix
 @libraries("node")
 def test_a_programs_own_key_is_replayed_in_a_later_run(fenced, library):
     charge = fenced.stripe.charge(5000)
@@ -291,6 +293,7 @@ def test_a_denial_is_raised_with_its_reason(fenced, tenant, library):
     assert fenced.stripe.front.requests == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("path", ["/v1/charges/{}/refund", "/v1/charges/{}/refunds", "/v1/refunds/"])
 def test_every_path_that_refunds_needs_the_approval(fenced, tenant, path):
     tenant.set_rules(GATED)
@@ -346,6 +349,7 @@ print(f'"{stripe.Customer.create(name="new").delete().id}"')
     assert deleted.startswith("cus_")
 
 
+@pytest.mark.matrix
 def test_an_existing_sitecustomize_still_runs(fenced, tmp_path):
     site = tmp_path / "site"
     site.mkdir()

@@ -40,7 +40,8 @@ UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 PROGRESS = r"(?m)^((Acquiring|Releasing) state lock\.|.*: Still \w+\.\.\.).*\n"
 
 
-@pytest.mark.parametrize("method", in_ci(["POST", "PUT"], "POST"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("method", ["POST", "PUT"])
 def test_the_commands_are_the_same_as_directly(start, checkout, store, upstream, tenant, holders, method):
     store.method, tofu = method, program("tofu", "opentofu")
     credentials = {"TF_HTTP_USERNAME": "tofu", "TF_HTTP_PASSWORD": PASSWORD}
@@ -130,7 +131,7 @@ def test_an_address_in_the_backend_block_is_locked_too(launch, gateway, checkout
     assert store.owners == ["first"]
 
 
-@pytest.mark.matrix_except("another*")
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_same_run", [False, True], ids=["another run", "the same run"])
 def test_a_second_apply_reports_who_holds_the_lock(begin, start, tenant, store, holders, is_same_run):
     run = Run(tenant)
@@ -169,6 +170,7 @@ def test_an_apply_that_outlasts_the_ttl_keeps_its_lock(begin, start, store, leas
     assert (first.finish(), store.owners, leases()) == (0, ["first"], [])
 
 
+@pytest.mark.matrix
 def test_killing_exec_frees_the_lock_within_the_ttl(begin, start, store, holders):
     first = begin("first", *TTL)
     assert len(holders()) == 1
@@ -199,6 +201,7 @@ def test_an_interrupted_apply_saves_and_unlocks(begin, store, holders):
     assert (store.owners, holders()) == (["first"], [])
 
 
+@pytest.mark.matrix_except("*another run*")
 @pytest.mark.parametrize("has_finished", in_ci([True, False], False), ids=["finished", "applying"])
 @pytest.mark.parametrize("is_same_run", [False, True], ids=["another run", "the same run"])
 @pytest.mark.parametrize("paused", in_ci(["tofu", "exec", "tofu and exec"], "tofu"))
@@ -225,7 +228,8 @@ def test_a_paused_apply_cannot_save_over_its_successor(
     assert store.owners == ["second"]
 
 
-@pytest.mark.parametrize("paused", in_ci(["tofu", "exec", "tofu and exec"], "tofu"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("paused", ["tofu", "exec", "tofu and exec"])
 def test_a_paused_apply_without_a_rival_saves_its_state(begin, start, store, holders, paused):
     first = begin("first", *TTL)
     pids = [pid for name, pid in (("tofu", first.pid), ("exec", first.process.pid)) if name in paused]
@@ -245,6 +249,7 @@ def test_an_expired_lock_is_not_taken_again_after_an_outside_write(begin, start,
     assert (first.finish(), store.owners, holders()) == (1, ["earlier"], [])
 
 
+@pytest.mark.matrix
 def test_a_revoked_lock_is_not_taken_again(begin, tenant, store, holders):
     first = begin("first")
     [lock] = holders()
@@ -304,6 +309,7 @@ def test_an_apply_without_the_lock_cannot_save_until_its_state_is_pushed_with_on
 ONCE = ("--scope", "states/prod=apply,lock,save", "--once", "apply-a1b2c3")
 
 
+@pytest.mark.matrix
 def test_once_runs_an_apply_under_its_own_lease_and_only_once(begin, start, tenant, store, holders):
     first = begin("first", *ONCE)
     assert len(holders()) == 1
@@ -353,6 +359,7 @@ def test_a_freeze_rejects_the_lock_with_its_reason(start, tenant, store, holders
     assert (store.owners, holders()) == ([], [])
 
 
+@pytest.mark.matrix
 def test_a_freeze_during_an_apply_rejects_its_save(begin, tenant, store):
     first = begin("first")
     freeze(tenant)

@@ -71,13 +71,14 @@ def test_a_denied_apply_creates_nothing(start, checkout, tenant, store, approval
     assert (store.owners, len(approvals()), holders()) == ([], 1, [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "command",
-    first_in_ci(
+    [
         "tofu state mv terraform_data.app terraform_data.moved",
         "tofu destroy -auto-approve",
         "tofu taint terraform_data.app",
-    ),
+    ],
 )
 def test_the_next_command_of_the_run_needs_its_own_approval(start, tenant, upstream, approve_next, command):
     token = Run(tenant).api.token
@@ -150,6 +151,7 @@ def test_the_approval_of_an_abandoned_apply_is_withdrawn(start, checkout, approv
     wait_until("no approval is pending", lambda: not approvals(state="pending"))
 
 
+@pytest.mark.matrix
 def test_an_approval_covers_each_save_of_its_lock_and_no_other(gateway, tenant, store, approve_next):
     run, other = Run(tenant), Run(tenant)
 

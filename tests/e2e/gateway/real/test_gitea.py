@@ -76,6 +76,7 @@ def test_fifty_copies_through_two_replicas_create_one_issue(replica, run, issues
     assert titles() == ["Disk full"]
 
 
+@pytest.mark.matrix
 def test_lost_response_creates_no_second_issue(gitea, replica, upstream, tenant, run, issues, titles):
     upstream.default = relay(gitea, lose_response=True)
     lost = replica(upstream.url).request(run, "POST", issues, ISSUE, "lost")

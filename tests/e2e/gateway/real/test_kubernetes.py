@@ -81,6 +81,7 @@ def test_client_creates_once_lists_and_deletes(connect, namespace, stored, rejec
     assert stored()["reason"] == "NotFound"
 
 
+@pytest.mark.matrix
 def test_update_needs_the_current_version_in_the_body(connect, namespace, stored, rejected):
     core = connect()
     create(core, namespace)

@@ -8,7 +8,6 @@ import pytest
 
 from approvals.rules.tenant import Run
 from harness.api import HTTP
-from harness.selection import in_ci
 
 from ..faults.injector import forward_to
 from .support import TOOLS, program, recipe, result, run_client
@@ -63,7 +62,8 @@ def authorized(origin, tenant, upstream):
         yield upstream.url
 
 
-@pytest.mark.parametrize("suite", in_ci(["basic", "copymove", "props", "locks", "http"], "locks"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("suite", ["basic", "copymove", "props", "locks", "http"])
 def test_litmus_passes_what_it_passes_directly(server, authorized, tmp_path, suite):
     unpacked = TOOLS / "debian/usr"
     paths = {"TESTROOT": unpacked / "libexec/litmus", "HTDOCS": unpacked / "share/litmus/htdocs"}

@@ -62,6 +62,7 @@ def test_a_changed_pull_request_needs_a_new_approval(widgets, start, tenant, api
     assert widgets.merged == [2]
 
 
+@pytest.mark.matrix_except("graphql")
 @pytest.mark.parametrize("api", MERGES)
 def test_a_rule_on_a_file_applies_to_the_merge_that_changes_it(github_site, widgets, start, tenant, api):
     tenant.set_rules({"scope": "github/acme/*/contents/CODEOWNERS", "deny": True})
@@ -92,7 +93,8 @@ def test_a_rule_on_a_file_applies_to_any_move_of_a_branch(widgets, start, tenant
     assert widgets.refs["heads/main"] == "b" * 40
 
 
-@pytest.mark.parametrize("kind", in_ci(["file", "issue", "rest-issue"], "file"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", ["file", "issue", "rest-issue"])
 def test_an_edit_shows_its_diff(widgets, start, tenant, kind):
     tenant.set_rules({"scope": "github/**"} | HELD)
     sha = widgets.file("README.md")["sha"]

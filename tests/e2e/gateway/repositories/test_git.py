@@ -82,8 +82,8 @@ def prepare(repository, name):
     return f"git -C work push origin {arguments}"
 
 
-@pytest.mark.matrix_except("mirror")
-@pytest.mark.parametrize("name", in_ci(PUSHES, "needless-force", "mirror"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", PUSHES)
 def test_a_push_meets_exactly_its_rules(repository, tenant, name):
     push, met = prepare(repository, name), PUSHES[name][2].split()
     refs = repository.inspect("show-ref")
@@ -99,6 +99,7 @@ def test_a_push_meets_exactly_its_rules(repository, tenant, name):
     assert repository.inspect("show-ref") != refs
 
 
+@pytest.mark.matrix_except("delete")
 @pytest.mark.parametrize("name", in_ci(PUSHES, "own-force", "delete"))
 def test_the_starter_policy_holds_only_destructive_pushes(repository, tenant, tmp_path, name):
     install_starter(tenant, tmp_path, "git", "code")

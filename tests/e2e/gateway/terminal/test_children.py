@@ -43,6 +43,7 @@ def test_a_daemon_does_not_delay_the_prompt_after_ctrl_c(testbed, shell, wrapper
     assert (shell.status(), is_alive(daemon)) == (130, wrapper in ("bare", "exec"))
 
 
+@pytest.mark.matrix_except("kill-lease-bare")
 @under("bare")
 @pytest.mark.parametrize("options", ["", "--scope $SCOPE"], ids=["no lease", "lease"])
 @pytest.mark.parametrize("kill", [os.kill, os.killpg])

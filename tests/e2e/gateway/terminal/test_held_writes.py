@@ -80,6 +80,7 @@ def test_a_denied_key_does_not_ask_again(hold, launch, gateway, tenant, upstream
     assert (pending(tenant), upstream.writes) == ([], [])
 
 
+@pytest.mark.matrix_except("1")
 @pytest.mark.parametrize("leaver", [0, 1])
 def test_a_command_that_exits_does_not_fail_another_that_waits_with_its_key(
     hold, occupied, tenant, upstream, leaver

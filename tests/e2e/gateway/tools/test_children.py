@@ -63,6 +63,7 @@ def test_a_child_that_dies_fails_all_of_its_calls(make_site, background):
     assert len(site.server.calls) == 3
 
 
+@pytest.mark.matrix
 def test_a_child_that_dies_between_calls_costs_no_write(make_site):
     site = make_site()
     os.kill(site.server.wait_for(event="start")["pid"], signal.SIGKILL)
@@ -72,7 +73,7 @@ def test_a_child_that_dies_between_calls_costs_no_write(make_site):
     assert (len(site.server.calls), site.states()) == (1, ["succeeded"])
 
 
-@pytest.mark.matrix_except("endless line-", "silence-", "close-", "exit-")
+@pytest.mark.matrix_except("endless line-")
 @pytest.mark.parametrize(
     ("step", "cause"),
     [
@@ -115,6 +116,7 @@ def test_the_late_result_of_a_write_reaches_no_other_call(make_site):
     assert text(host.call("read", path="a")).startswith("done") and site.states() == ["unknown"]
 
 
+@pytest.mark.matrix
 def test_a_child_that_stops_reading_is_replaced(make_site, make_mock, background):
     site = make_site(write="timeout_ms = 2000", more=make_mock().table(name="other"))
     host = site.raw()
@@ -297,6 +299,7 @@ def test_a_stopping_gateway_finishes_a_write_before_it_stops_the_child(make_site
     wait_until_gone(pid)
 
 
+@pytest.mark.matrix
 def test_a_draft_uses_and_keeps_its_start_timeout(make_mock, binaries):
     slow, init = make_mock(holds_start=True), ("gateway", "init", "--mcp", "--start-timeout")
     assert "start_timeout_ms" in binaries.cli(*init, "1s", "--", *slow.command, check=False).stderr

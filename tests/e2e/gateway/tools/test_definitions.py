@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from harness import wait_until
 
 from .hosts import OK, code, text
@@ -27,6 +29,7 @@ def disabled_count(site):
     return int(re.search(r'(?m)^ringfence_gateway_tools_disabled\{upstream="notes"\} (\d+)', metrics)[1])
 
 
+@pytest.mark.matrix
 def test_a_changed_tool_is_disabled_until_its_digest_is_accepted(make_site):
     site = make_site()
     host = site.raw()
@@ -44,6 +47,7 @@ def test_a_changed_tool_is_disabled_until_its_digest_is_accepted(make_site):
     assert (code(host.call("write", path="a")), disabled_count(site)) == (OK, 0)
 
 
+@pytest.mark.matrix
 def test_a_pin_outlasts_a_reload_and_a_restart_of_the_child(make_site):
     site = make_site()
     host = site.raw()

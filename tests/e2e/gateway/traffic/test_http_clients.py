@@ -14,6 +14,7 @@ from .clients import CLIENTS, GATEWAYS, OWN, PYTHON_CLIENTS, QUICK_JVM, credenti
 PORTABLE = {"RINGFENCE_TEST_PORTABLE": "1"}
 
 
+@pytest.mark.matrix_except("HttpClient")
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "urllib3", "HttpClient"))
 def test_only_requests_for_the_upstream_go_to_the_gateway(
     session, gateway, upstream, plain, tenant, put_with, client
@@ -43,6 +44,7 @@ def test_a_write_outside_the_allow_list_is_rejected(session, gateway, upstream, 
     assert "outside_allowance" in command.process.stderr and upstream.requests == []
 
 
+@pytest.mark.matrix_except("wget")
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "HttpURLConnection", "wget"))
 def test_an_unknown_ca_is_still_rejected(session, gateway, secure, put_with, client):
     result = session(gateway).run(*put_with(client), secure.url)
@@ -81,6 +83,7 @@ def trust_store(file, authority, kind="JKS"):
     return [f"-Djavax.net.ssl.trustStore={file}", "-Djavax.net.ssl.trustStorePassword=own-password"]
 
 
+@pytest.mark.matrix
 def test_java_keeps_the_user_s_options_and_trust_store(
     session, gateway, upstream, secure, authority, home, put_with
 ):

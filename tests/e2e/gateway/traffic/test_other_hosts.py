@@ -8,7 +8,6 @@ import pytest
 
 from harness import Process, reserve_port, wait_until
 from harness.gateway import DROP, Reply
-from harness.selection import first_in_ci
 
 from ..presets.exec_support import CURL, api_config, output, wait_for_message
 from ..real.support import program, run_client
@@ -61,9 +60,10 @@ def compare(session, gateway, home):
     return run
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("gateway", "host"),
-    first_in_ci(("named", "localhost"), ("named", "127.0.0.1"), ("loopback", "localhost")),
+    [("named", "localhost"), ("named", "127.0.0.1"), ("loopback", "localhost")],
     indirect=["gateway"],
 )
 def test_a_closed_local_port_refuses_the_connection(compare, host):
@@ -73,6 +73,7 @@ def test_a_closed_local_port_refuses_the_connection(compare, host):
     assert compare(sys.executable, "-c", ERRORS, url) == (0, "URLError\nConnectionError\nConnectError\n")
 
 
+@pytest.mark.matrix_except("https-loopback")
 @through_the_proxy
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_an_unreachable_host_fails_without_a_response(session, gateway, upstream, scheme):
@@ -86,6 +87,7 @@ def test_an_unreachable_host_fails_without_a_response(session, gateway, upstream
     assert (command.put(f"{upstream.url}/ops/files/a").status, command.process.stderr) == (200, "")
 
 
+@pytest.mark.matrix
 @with_each_gateway
 def test_a_loop_waits_until_a_server_listens(launch, gateway, home, tmp_path, cleanup):
     port = reserve_port()

@@ -74,6 +74,7 @@ def puts(tenant):
     return [each["state"] for each in operations(tenant) if each["action"] == "put"]
 
 
+@pytest.mark.matrix_except("minio")
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "pyarrow-uri", "minio"))
 def test_a_client_writes_through_the_gateway(session, gateway, round_trip, moto, tenant, client):
     assert session(gateway).output(*round_trip(client, SITE)) == "hello"
@@ -94,6 +95,7 @@ def test_another_store_is_reached_directly(session, make_gateway, upstream, roun
     assert (stored(moto, tenant), puts(tenant), upstream.requests) == (["a"], [], [])
 
 
+@pytest.mark.matrix
 def test_pyarrow_s_file_system_keeps_its_type(session, gateway):
     source = f"""
 import pickle

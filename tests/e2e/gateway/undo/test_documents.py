@@ -160,7 +160,6 @@ def test_the_object_decides_about_a_settled_unknown_write(make_site, store, tena
     assert store.values(*faults) == ["old", "old", "theirs"]
 
 
-@pytest.mark.matrix
 def test_an_undo_whose_command_was_killed_can_be_repeated(site, store):
     names = [f"n{number}" for number in range(40)]
     store.set(**dict.fromkeys(names, "old"))

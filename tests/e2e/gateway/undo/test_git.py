@@ -49,6 +49,7 @@ def pushed(make_site, store, launch, tmp_path):
     return push
 
 
+@pytest.mark.matrix
 def test_one_push_of_several_branches_and_tags_is_undone(pushed, store, tenant, tmp_path):
     store.set(forced="old", deleted="old")
     git(store, "tag", "-m", "v1", "v1", "main")

@@ -59,6 +59,7 @@ def test_an_object_that_another_writer_extended_or_recreated_is_kept(site, store
     assert store.values("extended", "created", "replaced") == ["bad"] * 3
 
 
+@pytest.mark.matrix
 def test_the_commands_of_kubectl_are_undone(site, store, launch):
     web, service = f"{store.apps}/deployments/web", f"{store.core}/services/front"
     spec = store.direct("POST", f"{store.apps}/deployments", deployment("v1", replicas=2)).json()["spec"]

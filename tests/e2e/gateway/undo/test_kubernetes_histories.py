@@ -2,17 +2,14 @@
 
 import pytest
 
-from harness.selection import first_in_ci
-
 from .history import History
 from .oracle import violation
 from .site import SETTLES_SOON, Report
 from .stores import Branches, Bucket, ConfigMaps
 
-SEEDS = [*first_in_ci(0, 1), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))]
 
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(100))
 def test_an_interrupted_undo_restores_or_reports_each_object_and_loses_nothing(
     make_site, apiserver, seaweedfs, tenant, cleanup, tmp_path, seed
 ):

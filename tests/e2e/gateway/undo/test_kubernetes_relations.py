@@ -160,6 +160,7 @@ def test_a_restored_object_is_linked_to_its_restored_owner(site, store, person, 
     assert not site.apply(run).applied
 
 
+@pytest.mark.matrix
 def test_a_recreated_owner_has_a_warning_of_its_collected_dependents(site, store, person, bad_run):
     person.create(OLD, owned_by(person.create(WEB, spec=workload("web"))), data=DATA)
     with bad_run() as (run, bad):

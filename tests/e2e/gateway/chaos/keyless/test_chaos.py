@@ -33,6 +33,7 @@ def race_for_the_counter(scenario):
     wait_until("each run has incremented the counter", has_finished, timeout_s=300)
 
 
+@pytest.mark.long
 def test_each_kind_of_fault_leaves_writes_unique_and_in_order_and_loses_no_update(make_scenario):
     scenario = make_scenario()
     scenario.change_leader("after write", JOURNAL)

@@ -7,6 +7,7 @@ from harness.selection import first_in_ci
 from .checker import COUNTER, FAULT_EVENTS, JOURNAL, OUTSIDER, TICKETS, unexercised
 
 
+@pytest.mark.matrix
 def test_run_without_faults_is_rejected(make_scenario):
     scenario = make_scenario()
     for _ in range(5):
@@ -18,6 +19,7 @@ def test_run_without_faults_is_rejected(make_scenario):
     assert set(FAULT_EVENTS) & set(unexercised(scenario.events))
 
 
+@pytest.mark.matrix
 def test_route_without_the_stale_check_is_detected(make_scenario):
     scenario = make_scenario(stale_check=False)
     with scenario.held("before write", COUNTER):
@@ -42,6 +44,7 @@ def test_proxy_that_resends_a_create_is_detected(make_scenario):
     assert "duplicate" in scenario.finish()
 
 
+@pytest.mark.matrix
 def test_settle_time_that_is_too_short_is_detected(make_scenario):
     scenario = make_scenario(settle_ms=1)
     for _ in range(3):

@@ -4,8 +4,6 @@ from functools import partial
 
 import pytest
 
-from harness.selection import in_ci
-
 from ..mock_server import LEGACY, MODERN
 from .conformance import MOCK_SETTINGS, TABLES, run_suite
 
@@ -28,10 +26,9 @@ def failures(checks):
     return {each["name"]: each.get("errorMessage") for each in failed if is_supported(each["id"])}
 
 
-@pytest.mark.parametrize("revision", in_ci([LEGACY, MODERN], LEGACY))
-@pytest.mark.parametrize(
-    "kind", in_ci(["sse legacy", "sse modern", "stdio legacy", "stdio modern"], "sse legacy")
-)
+@pytest.mark.matrix
+@pytest.mark.parametrize("revision", [LEGACY, MODERN])
+@pytest.mark.parametrize("kind", ["sse legacy", "sse modern", "stdio legacy", "stdio modern"])
 def test_the_lifecycle_and_tool_scenarios_pass(make_site, make_mock, tmp_path, kind, revision):
     site = make_site(make_mock(kind, **MOCK_SETTINGS), more=TABLES)
     run = partial(run_suite, tmp_path, site.url(), site.run().api.token)

@@ -22,13 +22,13 @@ def check(binaries, tmp_path):
     return run
 
 
-@pytest.mark.matrix_except("filesystem")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "server",
     [
         "filesystem",
-        pytest.param("git", marks=pytest.mark.matrix),
-        pytest.param("everything", marks=pytest.mark.matrix),
+        "git",
+        "everything",
         "everything over HTTP",
     ],
 )

@@ -5,8 +5,6 @@ import re
 
 import pytest
 
-from harness.selection import in_ci
-
 from .hosts import CLIENTS, TRANSPORTS, Endpoint, text
 from .servers import everything, filesystem, serve_everything
 
@@ -86,9 +84,10 @@ def server(request, draft, spawn):
     return Endpoint(url), draft("demo", (), "--upstream-url", url)
 
 
-@pytest.mark.parametrize("server", in_ci(SERVERS, "url"), indirect=True)
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-new"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("server", SERVERS, indirect=True)
+@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("client", CLIENTS)
 def test_everything(make_gateway, server, connect, agent, client, transport):
     endpoint, config = server
     gateway, direct = make_gateway(config), connect(endpoint, old_era(client))

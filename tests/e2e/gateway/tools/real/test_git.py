@@ -6,7 +6,6 @@ import signal
 import pytest
 
 from harness import holds_for, wait_until
-from harness.selection import in_ci
 
 from ...presets.github_stripe_support import operations
 from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, Endpoint, rejection
@@ -71,8 +70,9 @@ def test_a_direct_call_that_is_repeated_after_a_timeout_commits_twice(connect, r
     assert repository.commits() == ["A", "A"]
 
 
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_call_that_is_repeated_after_a_timeout_commits_once(
     make_gateway, config, agent, tenant, repository, background, client, transport
 ):
