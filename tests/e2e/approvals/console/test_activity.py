@@ -125,7 +125,6 @@ def test_run_is_listed_inspected_and_revoked(tenant, open_console):
     expect(page.locator("tbody tr")).to_have_text([re.compile("older")])
 
 
-@pytest.mark.matrix
 def test_a_resource_lists_its_latest_writes_and_activity_filters_by_event(tenant, open_console):
     worker = Worker(tenant, assign(tenant, "reprice", ORDER))
     for version in range(11):

@@ -152,7 +152,6 @@ def test_an_allowance_covers_the_request_and_the_next_writes(open_console, tenan
     assert [result(put(agent, name=name)) for name in "bcd"] == [200, 200, PENDING]
 
 
-@pytest.mark.matrix
 def test_a_runs_page_lists_the_same_changes_as_the_cli(open_console, tenant, start, notes):
     tenant.set_rules({"scope": "notes/team/locked", "deny": True}, EACH | {"scope": "notes/team/budget"})
     agent = start("warn")

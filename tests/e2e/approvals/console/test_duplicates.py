@@ -67,7 +67,7 @@ def test_a_second_key_through_the_gateway_is_reported(make_agent, upstream, tena
     expect(page).to_have_url(re.compile(f"/ui/operations/{operation_id(second)}$"))
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("None")
 @pytest.mark.parametrize("claimed", first_in_ci(None, A, B))
 def test_a_second_key_at_a_guard_is_found_by_its_receipts(tenant, make_service, postgres, visit, claimed):
     options = ("--tenant", tenant.name, "--token", tenant.target.token)

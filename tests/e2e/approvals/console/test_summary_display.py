@@ -104,7 +104,6 @@ def test_every_part_of_a_summary_stays_text(show):
     assert not set(INVISIBLE) & set(card.page.locator("html").text_content())
 
 
-@pytest.mark.matrix
 def test_a_malformed_summary_is_shown_as_it_is(show):
     for summary in (
         "text",

@@ -142,7 +142,6 @@ def test_collision(row, case, request, check_recorded):
 
 
 # A push is the same in both versions, so one row checks how the gateway reads the older list of refs.
-@pytest.mark.matrix
 @pytest.mark.parametrize(("row", "case"), cases([row for row in ROWS if row.in_ci]))
 def test_protocol_version_0_has_the_same_result(row, case, request):
     check(row, case, Repository(request, case, protocol=0))

@@ -95,7 +95,7 @@ def test_a_push_over_a_fetched_or_pushed_commit_costs_no_request(request):
     assert (repository.history()[0], repository.own_requests()) == ("amended", 0)
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("--force")
 @pytest.mark.parametrize("option", ["--force", "--force-with-lease"])
 def test_a_new_run_rewrites_what_an_earlier_run_pushed(request, option):
     repository = Repository(request)

@@ -122,7 +122,6 @@ def test_a_command_works_as_directly_in_a_run_limited_to_its_repository(
     assert operations(tenant) == [(f"{WIDGETS}/{each}", "mutate", "succeeded") for each in COMMANDS[command]]
 
 
-@pytest.mark.matrix_except("node")
 @pytest.mark.parametrize("name", in_ci(ELSEWHERE, "edit", "node", "owner", "mutation"))
 def test_a_limited_run_cannot_reach_another_repository(github_site, limited, name):
     finished = shell(limited, ELSEWHERE[name])

@@ -65,7 +65,6 @@ def test_a_push_has_the_lfs_files_even_before_their_hook_is_installed(with_lfs):
     assert with_lfs.run("cat ~/remote/lfs/objects/*/*/*") == "content"
 
 
-@pytest.mark.matrix
 def test_an_optional_filter_is_not_skipped_because_its_program_is_hidden(account):
     account.write("~/bin/scrub", "#!/bin/sh\nsed s/private/removed/")
     account.run("chmod +x ~/bin/scrub; git config --global filter.scrub.clean ~/bin/scrub")

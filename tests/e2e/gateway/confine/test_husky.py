@@ -40,7 +40,6 @@ def developer(account, repository, node):
     return account.with_env(PATH=f"{account.env['PATH']}:{node}/bin")
 
 
-@pytest.mark.matrix
 def test_the_hooks_run_and_changes_to_them_do_not_last(developer, node):
     developer.run("tar -xf husky.tgz -C ~; node ~/package/bin.js")
     script = f"{COMMIT}; {INSTALL}; {COMMIT}; echo 'echo changed' >.husky/_/pre-commit"

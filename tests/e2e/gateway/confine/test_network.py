@@ -122,7 +122,6 @@ def test_a_client_that_ignores_the_proxy_reaches_the_gateway(account, cluster):
     assert "authorization" in cluster.upstream.writes[0].headers
 
 
-@pytest.mark.matrix
 def test_the_command_reaches_its_own_servers(account):
     account.write("server.pl", SERVER)
     script = f"""

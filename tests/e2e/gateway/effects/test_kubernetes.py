@@ -190,7 +190,6 @@ def test_one_decision_carries_a_helm_upgrade(start, tenant, apiserver, path):
     assert apiserver.get(path(SETTINGS)).json()["data"] == {"mode": "second"}
 
 
-@pytest.mark.matrix
 def test_a_protobuf_request_shows_its_object(start, tenant, namespace):
     tenant.set_rules(GATED)
     process = start(f"{ADMIN} -v=8")

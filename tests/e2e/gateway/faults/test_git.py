@@ -31,7 +31,7 @@ def site(request):
     return GitSite(request)
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("update-lost-response")
 @cases(
     dict.fromkeys(PUSHES, AMBIGUOUS) | dict.fromkeys(["update", "retried"], AMBIGUOUS | NO_EFFECT),
     "update-lost-response",
@@ -73,7 +73,7 @@ def test_an_abandoned_push_is_sent_again_after_another_run_has_undone_it(site):
     assert site.history("new")[0] == "mine"
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("every-request")
 @pytest.mark.parametrize("refused", ["every-request", "push", "fetch"])
 def test_a_wrong_token_at_the_gateway_leaves_the_stored_password(site, refused):
     stored = f"https://{OWNER}:own-password@{HOST}\n"

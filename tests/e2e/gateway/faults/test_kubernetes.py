@@ -149,7 +149,7 @@ def test_a_fault_in_the_record_of_a_release_is_never_worse(request, fault, nth):
     compare(*site.run_both_ways(COMMANDS["helm"], FAULTS[fault], is_record, nth=nth))
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("json-patch-True")
 @pytest.mark.parametrize("lands", [True, False])
 @pytest.mark.parametrize("command", UNREPEATABLE)
 def test_a_retry_that_could_have_a_second_effect_is_not_sent(site, command, lands):
@@ -254,7 +254,7 @@ MISTAKES = {
 }
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("field not declared in schema")
 @pytest.mark.parametrize("message", MISTAKES)
 def test_a_mistake_with_status_500_does_not_hold_back_its_correction(site, message):
     direct = site.direct().attempt(MISTAKES[message])

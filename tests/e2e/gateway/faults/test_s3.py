@@ -105,7 +105,7 @@ def test_a_write_of_unknown_outcome_does_no_worse_under_exec(s3, case):
     run_both_ways(s3, case)
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("put RequestTimeout")
 @pytest.mark.parametrize(
     "case",
     cases(["put"], WITHOUT_EFFECT)

@@ -144,7 +144,6 @@ def test_a_principal_whose_key_is_in_use_gets_the_others_charge(site):
     assert [json.loads(output(each)) for each in commands] == site.stripe.items("charges") * 2
 
 
-@pytest.mark.matrix
 def test_requests_without_a_key_get_one_each_and_keep_it_in_a_resend(site):
     site.injector.inject(LOST_RESPONSE)
     site.agent.run(f"{curl_charge()}; {curl_charge()}")

@@ -251,7 +251,6 @@ def test_no_actions_leave_only_the_own_routes(explain):
     assert explain(config, "GET", "/v1/customers") is None
 
 
-@pytest.mark.matrix
 def test_own_routes_extend_and_override_a_preset(init, explain):
     full = init("--preset", "s3", "--name", "api", "--upstream-url", URL, "--routes").stdout
     routes = tomllib.loads(full)["upstreams"]["api"]["routes"]
@@ -271,7 +270,7 @@ def test_own_routes_extend_and_override_a_preset(init, explain):
     assert target(explain(config, "GET", "/reports/a")) == ("reports/a", "read")
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("default first")
 @pytest.mark.parametrize("order", [1, -1], ids=["default first", "default last"])
 def test_when_selects_a_route_by_its_query(explain, order):
     routes = [

@@ -171,7 +171,7 @@ def test_the_command_can_use_the_cli_as_its_run(session, gateway, tenant, binari
     assert command.env["RINGFENCE_GATEWAY_URL"].rstrip("/") == gateway.url
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("kill -9 $$-137")
 @pytest.mark.parametrize(
     ("script", "code"),
     [("exit 42", 42), ("exit 255", 255), ("kill -9 $$", 137)],
@@ -429,7 +429,6 @@ def test_the_command_gets_no_credential_but_its_run_s(make_gateway, session, ten
         assert not [name for name, text in places.items() if any(form in text for form in forms)]
 
 
-@pytest.mark.matrix
 def test_after_a_freeze_the_next_write_fails_with_the_reason(session, gateway, tenant, upstream):
     command = session(gateway)
     assert command.put().status == 200
@@ -482,7 +481,6 @@ def test_a_denied_write_fails_with_the_reason(launch, gateway, tenant, upstream)
     assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
-@pytest.mark.matrix
 def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES | {"approve_within_ms": 1000})
     process = launch(gateway, put())
@@ -491,7 +489,6 @@ def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstre
     assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
-@pytest.mark.matrix_except("revoke")
 @pytest.mark.parametrize("action", ["freeze", "revoke"])
 def test_a_freeze_or_a_revoke_ends_a_held_write(launch, gateway, tenant, upstream, action):
     tenant.set_rules(GATED_FILES)

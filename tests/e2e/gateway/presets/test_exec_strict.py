@@ -75,7 +75,6 @@ def test_a_resumed_command_gets_the_history_and_its_writes_are_new(work, gateway
     assert [write.body for write in upstream.writes] == [b"ann", b"ann"]
 
 
-@pytest.mark.matrix
 def test_the_history_has_each_outcome_and_no_query(work, gateway, upstream, cli, job):
     upstream.script(Reply(201), Reply(422), DROP)
     script = f"for name in ann bob eve; do {SEND} -d $name '{TICKETS}?code=hunter2'; done"

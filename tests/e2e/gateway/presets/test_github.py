@@ -410,7 +410,6 @@ def test_a_graphql_mutation_is_a_write(compare, fenced, tenant, arguments):
     assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "succeeded")]
 
 
-@pytest.mark.matrix
 def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
     command = gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true")
     [line] = compare(command, notice=r"ringfence: the outcome of POST \S+ is unknown: .*\n")

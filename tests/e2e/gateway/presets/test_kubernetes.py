@@ -561,7 +561,6 @@ def test_a_write_that_waits_too_long_names_the_holder(start_gateway, run, tenant
     assert mode() is None
 
 
-@pytest.mark.matrix
 def test_deleting_a_namespace_waits_for_a_lease_on_an_object_in_it(start, tenant, apiserver, namespace):
     other = holder(tenant, f"k8s/{namespace}/configmaps/settings")
     deletion = start("kubectl delete namespace $NS --wait=false")

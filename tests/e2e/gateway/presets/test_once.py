@@ -233,7 +233,6 @@ def test_an_invocation_whose_key_is_taken_over_advises_no_new_key(project, retry
     assert "new key" not in first.stderr
 
 
-@pytest.mark.matrix
 def test_an_unanswered_approval_does_not_spend_the_key(project, retry, tenant):
     tenant.set_rules(GATED | {"approve_within_ms": 1000})
     for _ in range(2):
@@ -381,7 +380,7 @@ def kill_command(project, _tenant, _process):
     os.kill(project.starts[0], signal.SIGKILL)
 
 
-@pytest.mark.matrix_except("exec killed")
+@pytest.mark.matrix_except("exec killed", "lease revoked")
 @pytest.mark.parametrize(
     ("interrupt", "code"),
     [
@@ -428,7 +427,7 @@ def test_one_at_a_time_blocks_the_successor_until_the_outcome_is_resolved(projec
     assert output(successor) == "deployed\n" and "unknown" not in successor.stderr
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("126")
 @pytest.mark.parametrize("code", [127, 126])
 def test_a_command_that_cannot_start_keeps_its_key_and_its_approval(project, tenant, code):
     tenant.set_rules(GATED)

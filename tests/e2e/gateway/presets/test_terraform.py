@@ -249,7 +249,6 @@ def test_an_expired_lock_is_not_taken_again_after_an_outside_write(begin, start,
     assert (first.finish(), store.owners, holders()) == (1, ["earlier"], [])
 
 
-@pytest.mark.matrix
 def test_a_revoked_lock_is_not_taken_again(begin, tenant, store, holders):
     first = begin("first")
     [lock] = holders()
@@ -309,7 +308,6 @@ def test_an_apply_without_the_lock_cannot_save_until_its_state_is_pushed_with_on
 ONCE = ("--scope", "states/prod=apply,lock,save", "--once", "apply-a1b2c3")
 
 
-@pytest.mark.matrix
 def test_once_runs_an_apply_under_its_own_lease_and_only_once(begin, start, tenant, store, holders):
     first = begin("first", *ONCE)
     assert len(holders()) == 1

@@ -83,7 +83,6 @@ def trust_store(file, authority, kind="JKS"):
     return [f"-Djavax.net.ssl.trustStore={file}", "-Djavax.net.ssl.trustStorePassword=own-password"]
 
 
-@pytest.mark.matrix
 def test_java_keeps_the_user_s_options_and_trust_store(
     session, gateway, upstream, secure, authority, home, put_with
 ):

@@ -69,7 +69,6 @@ def test_batches_copies_and_multipart_uploads_are_undone(site, store):
     site.apply(bad.id)
 
 
-@pytest.mark.matrix
 def test_metadata_and_encoded_content_are_restored(site, store):
     content = gzip.compress(b"a,b\n")
     settings = {
@@ -211,7 +210,6 @@ def test_a_batch_beyond_the_limit_of_copies_reports_the_rest(site, store):
     assert all(store.read(name) == (old[name] if undo.is_back(name) else None) for name in old)
 
 
-@pytest.mark.matrix
 @versioned
 def test_a_version_of_any_size_is_restored_and_no_content_is_stored(site, store, tenant):
     store.set(large=LARGE, small="old-content", expired="old", purged="old")

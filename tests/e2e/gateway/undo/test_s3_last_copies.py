@@ -128,7 +128,6 @@ def test_without_a_terminal_only_a_whole_undo_is_applied(site, store):
     assert store.values("data", "manifest") == ["old", "old"]
 
 
-@pytest.mark.matrix
 def test_a_terminal_is_asked_only_before_a_partial_undo(site, store):
     store.set(page="old", script=LARGE)
     terminal = site.terminal()

@@ -103,7 +103,6 @@ def test_a_value_from_another_row_is_bound(inventory, handler, edit, column):
     assert problem_after(inventory, handler, edit) == f"the column {column} differs from the summary"
 
 
-@pytest.mark.matrix
 def test_a_foreign_key_to_a_row_that_the_write_updates_is_bound(inventory):
     handler = f"UPDATE suppliers SET cents = cents + 1; {PAY.format('supplier', 'id')}"
     chooses = "CREATE OR REPLACE VIEW choice AS SELECT {} AS id"

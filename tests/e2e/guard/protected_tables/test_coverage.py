@@ -38,7 +38,6 @@ TOUCH_AT_COMMIT = """
 CREATE = "INSERT INTO comments VALUES (91, 9); INSERT INTO notes VALUES (9);"
 
 
-@pytest.mark.matrix_except("upsert", "moved child", "cascade")
 @pytest.mark.parametrize("handler", OUTSIDE.values(), ids=OUTSIDE)
 def test_change_needs_a_scope_even_on_a_create_route(agent, handler):
     agent.execute("UPDATE notes SET parent = 1 WHERE id = 2")

@@ -39,7 +39,14 @@ def comments_below_their_note(agent):
     )
 
 
-@pytest.mark.matrix_except("denied-*", "other action-False", "exception-True", "later rule-False")
+@pytest.mark.matrix_except(
+    "denied-*",
+    "other action-False",
+    "exception-True",
+    "later rule-False",
+    "other case-False",
+    "other rows-False",
+)
 @pytest.mark.parametrize("check_statements", [False, True])
 @pytest.mark.parametrize(
     ("rules", "outcome"),

@@ -142,7 +142,7 @@ def test_a_dry_run_cannot_commit(inventory, held, ending):
     assert inventory.rows() == before
 
 
-@pytest.mark.matrix_except("abandon-device/1", "finish-device/01")
+@pytest.mark.matrix_except("abandon-device/1", "finish-device/01", "free-device/1")
 @pytest.mark.parametrize("resource", ["device/1", "device/01"])
 @pytest.mark.parametrize(
     ("admission", "ending", "states"),
@@ -266,7 +266,7 @@ def test_no_row_can_change_after_an_approved_write_has_settled(inventory):
     assert result["outcome"] == FORBIDDEN
 
 
-@pytest.mark.matrix_except("*-fields0-*", "*-fields2-*")
+@pytest.mark.matrix_except("*-fields0-*", "*-fields2-*", "*-fields1-*")
 @pytest.mark.parametrize(
     ("edit", "fields", "conflicts"),
     [

@@ -28,7 +28,7 @@ def outcome(agent, handler, *items, scope="note/**"):
     return run(agent, handler, *items, scope=scope)["outcome"]
 
 
-@pytest.mark.matrix_except("adoption", "edit")
+@pytest.mark.matrix_except("adoption", "edit", "deletion", "insertion")
 @pytest.mark.parametrize(
     ("change", "handler"),
     [

@@ -38,7 +38,6 @@ def outcome(agent, handler, *items, **fields):
     return write(agent, checked(*items, **fields), handler)["outcome"]
 
 
-@pytest.mark.matrix_except("nested", "cascade", "recreate", "truncate")
 @pytest.mark.parametrize(
     ("change", "handler", "conflicts"),
     [

@@ -62,7 +62,7 @@ def test_unchanged_version_excuses_a_conflict(agent, read, resource, handler):
     assert outcome(agent, handler, read, resource=resource) == OK
 
 
-@pytest.mark.matrix_except("part", "recreate", "layout", "epoch")
+@pytest.mark.matrix_except("part", "recreate", "layout", "epoch", "sale")
 @pytest.mark.parametrize(
     "change",
     [

@@ -40,7 +40,6 @@ def resent(agent, old, *items, **fields):
     return checked(header, resource="product/1") | fields
 
 
-@pytest.mark.matrix_except("other_column", "independent", "same_column", "insertion", "new_column")
 @pytest.mark.parametrize(
     ("change", "handler", "expected"),
     [

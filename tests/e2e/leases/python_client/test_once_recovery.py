@@ -305,7 +305,6 @@ def test_abandoned_operation_of_the_same_request_is_executed(client, connect, te
     assert states(client) == ["succeeded"] and len(list(client.approvals())) == 1
 
 
-@pytest.mark.matrix
 def test_abandoned_operation_is_preempted_and_its_owner_follows(client, other, define, effect):
     effect.side_effect = [ringfence.NoEffect(), "added"]
     add = define(business_key="{ticket}")
@@ -315,7 +314,6 @@ def test_abandoned_operation_is_preempted_and_its_owner_follows(client, other, d
     assert states(client) == ["canceled", "succeeded"] and effect.call_count == 2
 
 
-@pytest.mark.matrix
 def test_operation_of_a_live_owner_is_not_preempted(client, other, run, define, effect, pool):
     with run.lease(SCOPE):
         owner = pool.submit(define(business_key="{ticket}"), "T-1")

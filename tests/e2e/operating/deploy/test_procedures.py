@@ -99,10 +99,9 @@ def rotate_role_token(installation):
 FURTHER = [restart, renew, replace_lost_node, move_node, rotate_operator_token, rotate_role_token]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "procedures",
-    [(replace_ca, replace_node), *((each,) for each in FURTHER)],
+    [(replace_ca, replace_node), *(pytest.param((each,), marks=pytest.mark.long) for each in FURTHER)],
     ids=lambda procedures: "-".join(each.__name__ for each in procedures),
 )
 def test_no_request_fails(installation, billing, procedures):

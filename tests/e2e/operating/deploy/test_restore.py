@@ -22,7 +22,6 @@ def back_up_during_a_write(installation, billing, agent):
     installation.reader.type("scp monday.backup a.example:.")
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("source", ["backup", pytest.param("data directory", marks=pytest.mark.long)])
 def test_restore_keeps_fences_and_keys_and_starts_frozen(installation, billing, source):
     reader, before = installation.reader, installation.cli("cluster status")

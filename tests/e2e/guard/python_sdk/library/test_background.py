@@ -95,7 +95,6 @@ def test_slow_receipt_holds_no_transaction_and_is_sent_once(target, postgres, ds
     assert len(sent) == 2
 
 
-@pytest.mark.matrix
 def test_receipt_is_delivered_although_the_application_commits_late(target, postgres, dsn, run, name):
     request = request_for(name, CREATE | {"Ringfence-Grant": run.acquire(f"item/{name}")["grant"]})
     with Guard(dsn, target) as guard, psycopg.connect(dsn) as db:

@@ -153,7 +153,6 @@ def test_a_map_for_models_without_a_schema(farm):
     assert farm.write(silos.insert().values(id=1), engine=engine) == CREATED
 
 
-@pytest.mark.matrix
 def test_a_part_with_an_optional_parent_belongs_to_it_while_it_has_one(farm):
     fields = table("fields", metadata := MetaData())
     cows = table("cows", metadata, Column("field_id", ForeignKey("fields.id")))

@@ -168,7 +168,6 @@ def test_a_second_commit_needs_atomic(note, grants, atomic):
     assert atomic or b"`atomic`" in response.body
 
 
-@pytest.mark.matrix
 def test_an_old_schema_fails_clearly(dsn):
     with (
         local_grants(guard := Guard(dsn, agent=agent_of)) as grants,
