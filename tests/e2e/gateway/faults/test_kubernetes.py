@@ -51,7 +51,7 @@ COMMANDS = {
     "python-replace": f"{sys.executable} program.py replace",
     "python-delete": f"{sys.executable} program.py delete",
 }
-# A second copy of these has a second effect.
+# A resend of these has a second effect.
 UNREPEATABLE = ("generated-name", "json-patch")
 
 

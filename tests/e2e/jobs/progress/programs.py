@@ -97,7 +97,7 @@ class Program:
             self.history.begin_try(task.number)
             checked(self.save(task, draft, task.decide(draft)))
 
-        # A draft has the job's oldest position, which only a direct read renews.
+        # A draft has the job's oldest position, which only a direct read replaces.
         read = partial(self.read, "direct", task.ticket, task.board)
         draft = self.driver.call("step", read, name=f"draft-{task.number}", options={"rerunnable": True})
         self._step(task, partial(self.resolve, save))

@@ -106,7 +106,7 @@ def test_a_delayed_copy_commits_only_if_the_gateway_reports_a_success(
     path, deliver = f"/tickets/{next(iter(history.tasks)).ticket}", testbed.back.default
 
     def delay_and_reject(request: Received) -> Reply:
-        """The 412 stands for a handler that chooses other rows for the resend than for the first copy."""
+        """The 412 stands for a handler that chooses other rows for the resend than for the first send."""
         if request.method == "PATCH" and len(copies) < 2:
             copies.append(request)
             return DROP if len(copies) == 1 else Reply(412, {"error": "stale_version"})

@@ -87,7 +87,7 @@ def test_an_equal_call_after_a_tools_error_needs_a_new_slot(both_ways):
 
 @pytest.mark.parametrize("name", in_ci(FAULTS, "lost-response"))
 def test_a_write_is_never_worse_than_directly(both_ways, name):
-    """The official clients never retry a call. Here the model does, unless the first copy may still land."""
+    """The official clients never retry a call. Here the model does, unless the first send may still land."""
     fault = FAULTS[name]
     is_repeated = fault.lands or name in REJECTIONS
     direct, fenced = both_ways("write", fault, is_repeated)
