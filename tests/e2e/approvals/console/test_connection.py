@@ -12,7 +12,6 @@ from .browser import check_appearance
 from .scenarios import approval_page, approve, button, pending
 
 
-@pytest.mark.long
 def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, follower = Tenant(cluster), cluster.leader(), cluster.followers()[0]
