@@ -17,6 +17,7 @@ REWORDED = {
     "before writing it": "before writing it, and decide again",
     " again and redo the change": " again and decide again",
 }
+MAX_DETAIL = 256
 # The limit of a `detail` cuts both wordings of this advice, so only their starts are known.
 CUT_ADVICE = ("; check the upstream and run `ringfence op resolve`", "; ask a person to check the upstream")
 # Release 0.2.0 did not know this credential, which the API hides in each response.
@@ -69,14 +70,23 @@ def assert_preserved(old: Any, new: Any, at: str = "") -> None:
         start = old.partition(CUT_ADVICE[0])[0] + CUT_ADVICE[1]
         assert new == old or new.startswith(start), f"{at} was {old!r} and is {new!r}"
     elif at.endswith(("/detail", "/reason")) and isinstance(old, str):
-        wordings = {old}
-        for pair in REWORDED.items():
-            wordings |= {each.replace(*pair) for each in wordings}
-        assert new in wordings, f"{at} was {old!r} and is {new!r}"
+        assert new in _wordings(old), f"{at} was {old!r} and is {new!r}"
     elif at.endswith("/$gateway/request"):
         assert new in (old, old.replace(*NOW_HIDDEN)), f"{at} was {old!r} and is {new!r}"
     else:
         assert old == new, f"{at} was {old!r} and is {new!r}"
+
+
+def _wordings(old: str) -> set[str]:
+    """Return the texts that the cause of an earlier release's `detail` can have today."""
+    wordings = {old}
+    for before, after in REWORDED.items():
+        wordings |= {each.replace(before, after) for each in wordings}
+        # The limit may have cut the text inside the reworded part.
+        if len(old) == MAX_DETAIL:
+            starts = [before[:end] for end in range(1, len(before)) if old.endswith(before[:end])]
+            wordings |= {(old.removesuffix(start) + after)[:MAX_DETAIL] for start in starts}
+    return wordings
 
 
 def replay(urls: Sequence[str], request: Json) -> Json:
