@@ -36,8 +36,8 @@ PROTECTIONS = """SELECT to_jsonb(known) - 'layout' - 'columns_since'
     FROM ringfence.protected_tables AS known ORDER BY number"""
 
 
-@pytest.mark.matrix_except("owner")
-@pytest.mark.parametrize("upgrader", [None, "owner", pytest.param("administrator", marks=pytest.mark.matrix)])
+@pytest.mark.matrix
+@pytest.mark.parametrize("upgrader", [None, "owner", "administrator"])
 def test_administrator_can_leave_the_role_of_the_owner(empty, superuser, upgrader):
     role = f"admin_{uuid.uuid4().hex}"
     superuser.execute(f"CREATE ROLE {role} LOGIN IN ROLE app_owner")
@@ -67,13 +67,14 @@ def test_upgrade_keeps_versions_and_updates_the_intact_tables(empty):
     assert version(empty) == seen + 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "schema",
     [
         pytest.param(migrations() + PROTECT + ODD_NAMES, id="current"),
-        pytest.param(SCHEMA_0_1_5 + PROTECT + ODD_NAMES, id="0.1.5", marks=pytest.mark.matrix),
-        pytest.param(migrations("000*") + migrations("001[01]*"), id="0.1.4", marks=pytest.mark.matrix),
-        pytest.param(migrations("000[1-5]*"), id="0.1.0", marks=pytest.mark.matrix),
+        pytest.param(SCHEMA_0_1_5 + PROTECT + ODD_NAMES, id="0.1.5"),
+        pytest.param(migrations("000*") + migrations("001[01]*"), id="0.1.4"),
+        pytest.param(migrations("000[1-5]*"), id="0.1.0"),
     ],
 )
 def test_migrate_completes_a_dump_without_data(empty, postgres, schema):
@@ -94,9 +95,10 @@ def test_migrate_completes_a_dump_without_data(empty, postgres, schema):
         assert write(restored, request(version(restored)))["outcome"] == OK
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("resource", "call"),
-    [("note/9", PROTECT), pytest.param("notes", ODD_NAMES, marks=pytest.mark.matrix)],
+    [("note/9", PROTECT), ("notes", ODD_NAMES)],
     ids=["protect again", "protect another"],
 )
 def test_waiting_agent_yields_to_a_migration(agent, person, owner, resource, call):
@@ -112,6 +114,7 @@ def test_waiting_agent_yields_to_a_migration(agent, person, owner, resource, cal
     assert waiting.result()["outcome"] == "busy"
 
 
+@pytest.mark.matrix
 def test_protecting_again_rewrites_no_records(person):
     person.execute("SELECT ringfence.unprotect('comments');" + edit(1))
     records = "SELECT array_agg(ctid::text) FROM ringfence.changes WHERE resource = 'note/1'"
@@ -120,6 +123,7 @@ def test_protecting_again_rewrites_no_records(person):
     assert (value(person, records), version(person)) == (before, seen + 1)
 
 
+@pytest.mark.matrix
 def test_tenants_are_told_to_name_themselves(agent):
     with agent.transaction(force_rollback=True):
         agent.execute("""CREATE SCHEMA acme; SET LOCAL search_path = acme, public;

@@ -88,6 +88,7 @@ def test_a_helper_does_not_wait_for_its_own_request(agent, superuser):
         assert value(superuser, "SHOW lock_timeout") == "0"
 
 
+@pytest.mark.matrix
 def test_the_check_does_not_copy_a_long_statement_for_each_row(person):
     def duration(padding):
         with person.transaction(force_rollback=True):
@@ -99,6 +100,7 @@ def test_the_check_does_not_copy_a_long_statement_for_each_row(person):
     assert duration("x" * 10_000_000) < 5 + 10 * duration("")
 
 
+@pytest.mark.matrix
 def test_a_script_of_many_transactions_is_not_copied_for_each(empty):
     empty.execute("""CREATE SEQUENCE copies; CREATE FUNCTION copy_query() RETURNS text LANGUAGE sql
         AS $$ SELECT current_query() FROM nextval('public.copies') $$""")

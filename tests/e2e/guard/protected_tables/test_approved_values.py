@@ -65,7 +65,7 @@ def unbound(summary):
     ]
 
 
-@pytest.mark.matrix_except("unique account", "update")
+@pytest.mark.matrix_except("unique account")
 @pytest.mark.parametrize(
     ("handler", "edit", "column"),
     [
@@ -103,6 +103,7 @@ def test_a_value_from_another_row_is_bound(inventory, handler, edit, column):
     assert problem_after(inventory, handler, edit) == f"the column {column} differs from the summary"
 
 
+@pytest.mark.matrix
 def test_a_foreign_key_to_a_row_that_the_write_updates_is_bound(inventory):
     handler = f"UPDATE suppliers SET cents = cents + 1; {PAY.format('supplier', 'id')}"
     chooses = "CREATE OR REPLACE VIEW choice AS SELECT {} AS id"
@@ -111,7 +112,7 @@ def test_a_foreign_key_to_a_row_that_the_write_updates_is_bound(inventory):
     assert "the column supplier of" in problem_after(inventory, handler, chooses.format(2))
 
 
-@pytest.mark.matrix_except("resources-70", "parts-2")
+@pytest.mark.matrix_except("parts-2")
 @pytest.mark.parametrize("rows", [2, 70])
 @pytest.mark.parametrize(
     ("table", "fill", "change"),
@@ -124,11 +125,13 @@ def test_the_rows_that_match_a_filter_are_bound(inventory, table, fill, change, 
     assert problem_after(inventory, handler, CHOOSE_OTHER) == OTHER_ROWS.format(table)
 
 
+@pytest.mark.matrix
 def test_the_resource_that_gains_a_part_is_bound(inventory):
     handler = f"INSERT INTO lines (device) VALUES ({CHOSEN})"
     assert "the column device of public.lines" in problem_after(inventory, handler, CHOOSE_OTHER)
 
 
+@pytest.mark.matrix
 def test_one_approved_row_does_not_stand_for_two(inventory):
     insert = "INSERT INTO payouts (account, cents) VALUES (NULL, {}), (NULL, {})"
     attempt = approve(inventory, insert.format(1, 900))
@@ -163,6 +166,7 @@ def test_a_column_that_is_not_shown_is_bound(inventory, definition, copied):
     assert problem_after(inventory, handler, CHOOSE_OTHER) == DIFFERS.format("hidden")
 
 
+@pytest.mark.matrix
 def test_new_rows_cannot_exchange_their_children(inventory):
     def pay(*payouts):
         return ";".join(
@@ -221,6 +225,7 @@ def test_a_random_value_passes_once_it_is_listed_as_generated(inventory):
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_two_failures_for_a_column_end_the_requests_until_it_is_listed_or_a_day_has_passed(inventory):
     database, handler = inventory.database, "INSERT INTO payouts (account) VALUES (random())"
 
@@ -259,6 +264,7 @@ def test_two_seals_do_not_reveal_that_their_values_are_equal(inventory):
     assert first["values"] != second["values"] and first["hints"] != second["hints"]
 
 
+@pytest.mark.matrix
 def test_the_covers_and_the_seal_of_50_rows_fit_into_a_header(inventory):
     inventory.database.execute("""
         CREATE TABLE files (id text PRIMARY KEY, device integer REFERENCES devices ON DELETE CASCADE);
@@ -269,6 +275,7 @@ def test_the_covers_and_the_seal_of_50_rows_fit_into_a_header(inventory):
     assert inventory.run(attempt, DELETE)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_the_new_time_of_an_update_is_marked_and_passes(inventory):
     inventory.database.execute("INSERT INTO payouts (id, sent) VALUES (1, now())")
     attempt, handler = inventory.attempt("note/**", resource="note"), "UPDATE payouts SET sent = now()"
@@ -286,6 +293,7 @@ def test_many_shown_values_fit_into_the_seal(inventory):
     assert inventory.run(attempt, handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("last", [23, 24])
 def test_an_approval_from_before_the_upgrade_asks_once_more(empty, last):
     empty.execute(migrations("00[01]*") + migrations(f"002[0-{last - 20}]*"))

@@ -101,6 +101,7 @@ def outcome_of(agent: Database, seen: str, handler: str = EDIT, **fields: Any) -
         return str(write(agent, checked(seen, **fields), handler)["outcome"])
 
 
+@pytest.mark.matrix
 def test_both_triggers_leave_the_same_records(store: Database) -> None:
     for name, script in (BY_STATEMENT | BY_ROW_ONLY).items():
         if script == MERGE and store.info.server_version < 150000:
@@ -124,6 +125,7 @@ def test_copy_and_a_cascade_within_one_table_are_recorded(person: Database) -> N
     assert person.execute(totals).fetchone() == (2, 600)
 
 
+@pytest.mark.matrix
 def test_virtual_column_rejects_no_statement(store: Database) -> None:
     if store.info.server_version < 180000:
         pytest.skip("PostgreSQL 18 has added virtual columns")
@@ -131,6 +133,7 @@ def test_virtual_column_rejects_no_statement(store: Database) -> None:
     assert len(run_once(store, "", script)[1]) == 801
 
 
+@pytest.mark.matrix
 def test_old_snapshot_hides_no_new_parent(store: Database, agent: Database) -> None:
     begin(store, "REPEATABLE READ")
     agent.execute(PARENT)
@@ -160,6 +163,7 @@ def test_agent_is_checked_after_a_large_statement_in_its_transaction(store: Data
         assert write(store, request(seen, "product/1"), EDIT)["version"] == seen + 1
 
 
+@pytest.mark.matrix
 def test_write_that_is_admitted_during_a_large_statement_fails(store: Database) -> None:
     attempt = Jsonb(request(version(store, "product/1"), "product/1"))
     admit = f"WITH raised AS ({RAISE} RETURNING 1) SELECT ringfence.enter(%s, 'product/1') FROM raised"
@@ -167,6 +171,7 @@ def test_write_that_is_admitted_during_a_large_statement_fails(store: Database) 
         store.execute(f"{admit} HAVING count(*) > 0", [attempt])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "change",
     [
@@ -199,6 +204,7 @@ def test_update_of_nearly_all_rows_leaves_one_record(store: Database, agent: Dat
     assert outcome_of(agent, position(agent)) == OK
 
 
+@pytest.mark.matrix
 def test_other_large_updates_outdate_only_their_rows(store: Database, agent: Database) -> None:
     store.execute(GROW + "INSERT INTO parts SELECT generate_series(1000, 2000), 2")
     seen = position(agent)
@@ -218,6 +224,7 @@ def test_other_large_updates_outdate_only_their_rows(store: Database, agent: Dat
     assert outcome_of(agent, seen) == OK
 
 
+@pytest.mark.matrix
 def test_key_with_a_slash_keeps_its_own_record(person: Database) -> None:
     person.execute("""CREATE TABLE books (id text PRIMARY KEY, title text);
         CREATE TABLE pages (book text, id text);
@@ -247,6 +254,7 @@ def test_repeated_updates_keep_few_records_and_every_conflict(
     assert outcome_of(agent, position(agent), RAISE) == OK
 
 
+@pytest.mark.matrix
 def test_sales_do_not_absorb_an_edit(store: Database, agent: Database) -> None:
     seen = position(agent)
     store.execute(
@@ -258,6 +266,7 @@ def test_sales_do_not_absorb_an_edit(store: Database, agent: Database) -> None:
     assert result["resources"] == ["product/2"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
 def test_compaction_neither_waits_for_another_nor_fails(store: Database, agent: Database, level: str) -> None:
     for _ in range(2):
@@ -277,6 +286,7 @@ def as_released(database: Database, setup: str = "") -> None:
     database.execute("SET CONSTRAINTS ALL IMMEDIATE;" + PROTECT + setup)
 
 
+@pytest.mark.matrix
 def test_upgrade_skips_a_busy_table_and_outdates_no_read(empty: Database) -> None:
     """The larger table comes first, so the time limit cannot skip it."""
     as_released(empty, "INSERT INTO comments SELECT generate_series(100, 400), 3;")
@@ -319,6 +329,7 @@ def test_upgrade_hides_no_change_under_disabled_triggers(empty: Database) -> Non
     assert write(empty, request(seen))["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_schema_without_public_functions_keeps_the_row_trigger(empty: Database) -> None:
     as_released(empty, "REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA ringfence FROM PUBLIC")
     empty.execute(UPGRADE)

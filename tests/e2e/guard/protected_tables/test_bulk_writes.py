@@ -47,6 +47,7 @@ def test_one_blocked_resource_among_many_stops_the_write(inventory):
     assert (result["outcome"], result["resource"]) == ("operation_in_progress", "port/100")
 
 
+@pytest.mark.matrix
 def test_cascades_on_separate_rows_do_not_wait_for_each_other(inventory, connect):
     def cascade(database, attempt):
         with guarded(database, attempt) as result:
@@ -62,6 +63,7 @@ def test_cascades_on_separate_rows_do_not_wait_for_each_other(inventory, connect
         assert [*threads.map(cascade, [connect() for _ in attempts], attempts)] == [OK] * 8
 
 
+@pytest.mark.matrix
 def test_large_writes_of_resources_with_parts_take_turns(inventory, connect):
     first, second = inventory.database, Inventory(connect(), creates=False)
     first.execute("CREATE TABLE cables (port integer); SELECT ringfence.protect('cables', 'port/{port}')")

@@ -23,6 +23,7 @@ def stamped(agent):
     assert value(agent, "SELECT stamp FROM ringfence.protected_tables WHERE family = 'item/{}'")
 
 
+@pytest.mark.matrix_except("disabled trigger")
 @pytest.mark.parametrize("change", UNSEEN_EDITS)
 def test_an_edit_without_a_trigger_is_noticed(agent, person, change):
     positions = read(agent)
@@ -35,11 +36,13 @@ def test_an_edit_without_a_trigger_is_noticed(agent, person, change):
     assert [common_write(agent)["outcome"] for _ in range(2)] == [OK, OK]
 
 
+@pytest.mark.matrix
 def test_such_an_edit_is_also_noticed_after_the_admission(agent, person):
     result = common_write(agent, before_handler=lambda: person.execute(UNSEEN_EDITS["disabled trigger"]))
     assert result["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_a_receipt_admits_that_it_may_lack_a_new_column(agent, person):
     person.execute("ALTER TABLE items ADD name text")
     for _ in range(2):
@@ -67,12 +70,14 @@ def test_a_new_table_is_rejected_at_once(agent, person):
     assert common_write(agent, f"{UPDATE} INSERT INTO stock VALUES (2)")["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_table_that_has_lost_its_triggers_is_rejected_although_it_is_not_on_the_list(agent, person):
     person.execute("DROP TRIGGER ringfence_record ON notes")
     handler = f"{UPDATE} UPDATE notes SET body = 'lost' WHERE id = 1"
     assert [common_write(agent, handler)["outcome"] for _ in range(2)] == ["busy", DENIED]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("statement", "outcome"), [("INSERT INTO {} VALUES (2)", OK), ("UPDATE {} SET n = 2", DENIED)]
 )

@@ -43,6 +43,7 @@ def conflict(agent, attempt):
     return edits, changes.get("is_incomplete", False)
 
 
+@pytest.mark.matrix_except("position")
 @on_both_bases
 def test_conflict_lists_versions_columns_writers_and_times_but_no_values(agent, person, basis):
     by(person, "earlier", SALE)
@@ -76,6 +77,7 @@ def test_conflict_lists_versions_columns_writers_and_times_but_no_values(agent, 
     )
 
 
+@pytest.mark.matrix
 @on_both_bases
 def test_edit_during_the_handler_is_listed_without_the_writes_own(agent, person, basis):
     seen = version(agent, "product/1")
@@ -89,7 +91,7 @@ def test_edit_during_the_handler_is_listed_without_the_writes_own(agent, person,
     )
 
 
-@pytest.mark.matrix_except("version")
+@pytest.mark.matrix
 @on_both_bases
 def test_compaction_keeps_the_newest_writer_of_each_column(agent, person, basis):
     by(person, "earlier", "UPDATE stock SET shelf = 7 WHERE id = 1")
@@ -109,7 +111,7 @@ def test_compaction_keeps_the_newest_writer_of_each_column(agent, person, basis)
     assert conflict(agent, attempt) == (expected, False)
 
 
-@pytest.mark.matrix_except("ADD color*-columns1", "DROP price-*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("migration", "update", "columns"),
     [
@@ -138,6 +140,7 @@ def test_columns_are_incomplete_from_a_migration_to_the_next_protect(
     )
 
 
+@pytest.mark.matrix
 def test_refresh_learns_a_new_column_and_outdates_no_read(agent, person):
     attempt = read(agent)
     person.execute("ALTER TABLE products ADD color text")
@@ -150,6 +153,7 @@ def test_refresh_learns_a_new_column_and_outdates_no_read(agent, person):
     assert conflict(agent, later) == ([{"actor": "bob", "columns": ["products.color"]}], False)
 
 
+@pytest.mark.matrix
 def test_change_of_a_type_does_not_fail_a_person_on_an_open_connection(agent, person):
     person.execute(edit(1))
     person.execute("ALTER TABLE notes ALTER body DROP DEFAULT, ALTER body TYPE json USING to_json(body)")
@@ -190,7 +194,7 @@ def test_resource_outside_the_lease_is_not_described(agent, person):
     ]
 
 
-@pytest.mark.matrix_except("version")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "attempt", [checked("0" * 20 + "." + "0" * 13), request(7, "product/1")], ids=["position", "version"]
 )
@@ -200,6 +204,7 @@ def test_read_from_another_history_blames_no_writer(agent, person, attempt):
     assert write(agent, attempt, SHELVE)["detail"].endswith("the changes are unknown")
 
 
+@pytest.mark.matrix
 def test_large_conflict_is_cut(agent, person):
     columns = [f"column_with_a_long_name_{number}" for number in range(40)]
     person.execute(f"ALTER TABLE products {', '.join(f'ADD {name} integer' for name in columns)}")
@@ -214,6 +219,7 @@ def test_large_conflict_is_cut(agent, person):
     assert len(json.dumps(result)) < 20_000 and result["detail"].endswith(" more")
 
 
+@pytest.mark.matrix
 def test_edits_from_before_a_restore_are_not_listed(agent, person):
     by(person, "ann", SHELVE)
     # A dump keeps the transaction IDs of its server, which the new one has not reached.

@@ -42,7 +42,7 @@ def item_write(agent, positions, handler=UPDATE):
     return result
 
 
-@pytest.mark.matrix_except("edit", "absent")
+@pytest.mark.matrix_except("edit")
 @pytest.mark.parametrize(
     ("read", "change"),
     [
@@ -64,6 +64,7 @@ def test_change_of_a_read_resource_outside_the_lease_conflicts(agent, person, se
     assert item_write(agent, header(position(agent), "item/1", read))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_reads_of_other_resources_and_databases_do_not_conflict(agent, person, seen):
     person.execute(PRICE.format(1))
     other_id = "0000" if seen[11:15] != "0000" else "0001"
@@ -73,6 +74,7 @@ def test_reads_of_other_resources_and_databases_do_not_conflict(agent, person, s
     )
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("read", ["item/1", "item/2"])
 def test_change_during_the_handler_conflicts(agent, person, seen, read):
     with transaction(agent) as result:
@@ -80,7 +82,7 @@ def test_change_during_the_handler_conflicts(agent, person, seen, read):
     assert (result["outcome"], result["resources"]) == (STALE, [read])
 
 
-@pytest.mark.matrix_except("edit-False", "absent-True", "no trigger-True")
+@pytest.mark.matrix_except("edit-False")
 @pytest.mark.parametrize("checks_early", [False, True])
 @pytest.mark.parametrize(
     ("read", "change"),
@@ -105,12 +107,14 @@ def test_change_beside_a_plain_update_conflicts(agent, person, seen, read, chang
     assert result["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_read_that_is_older_than_the_general_position_counts(agent, person, seen):
     person.execute(PRICE.format(1))
     positions = header(position(agent), "product/2", flag=f"product/1={seen},reads=checked")
     assert item_write(agent, positions, "SELECT 1 / 0")["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_plain_update_locks_its_reads_again_after_a_rollback(agent, person, seen):
     handler = f"{UPDATE} SAVEPOINT s; SELECT ringfence.checkpoint(); ROLLBACK TO s"
     with agent.transaction():
@@ -120,6 +124,7 @@ def test_plain_update_locks_its_reads_again_after_a_rollback(agent, person, seen
                 person.execute(f"SELECT FROM {table} WHERE id = 1 FOR NO KEY UPDATE NOWAIT")
 
 
+@pytest.mark.matrix
 def test_plain_update_yields_to_an_open_insertion_into_what_it_has_read(agent, connect):
     agent.execute("""CREATE TABLE tags (product integer); CREATE INDEX ON tags (product);
         SELECT ringfence.protect('tags', 'product/{product}'); SELECT ringfence.stamp_tables('product/1')""")
@@ -136,6 +141,7 @@ def test_plain_update_yields_to_an_open_insertion_into_what_it_has_read(agent, c
     assert item_write(other, header(seen, "product/1"))["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_deletion_of_the_routes_own_resource_conflicts_before_the_handler(agent, person, seen):
     person.execute("DELETE FROM items WHERE id = 1")
     assert item_write(agent, header(seen, "item/1"), "SELECT 1 / 0")["outcome"] == STALE
@@ -171,7 +177,7 @@ def test_one_of_two_writes_that_have_read_each_others_resource_passes(agent, per
     assert other.result()["changes"][0]["edits"][0]["columns"] == ["products.price"]
 
 
-@pytest.mark.matrix_except("edit")
+@pytest.mark.matrix
 @pytest.mark.parametrize("statement", [PRICE, "INSERT INTO products VALUES (1{})"], ids=["edit", "creation"])
 def test_write_yields_to_an_open_one_that_changes_what_it_has_read(agent, connect, seen, statement):
     reads = ("product/1", "product/2", "product/11", "product/12")
@@ -188,6 +194,7 @@ def test_write_yields_to_an_open_one_that_changes_what_it_has_read(agent, connec
     assert write(other, second, statement.format(2))["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_writes_that_have_only_read_the_same_resource_do_not_wait(agent, connect, seen):
     observe(agent, grant_for("note/**"))
     claims = grant_for("note/**").claims

@@ -30,6 +30,7 @@ def as_person(person, script):
     person.execute(script + "COMMIT")
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("edit_is_seen", [True, False])
 def test_maintenance_keeps_the_writer_of_a_run_apart(agent, person, edit_is_seen):
     as_person(person, SHELVE * 9)
@@ -45,6 +46,7 @@ def test_maintenance_keeps_the_writer_of_a_run_apart(agent, person, edit_is_seen
     assert save(agent, seen, WRITER) == (OK if edit_is_seen else STALE)
 
 
+@pytest.mark.matrix
 def test_a_sum_of_own_changes_does_not_offset_those_of_others(agent, person):
     for _ in range(9):
         assert save(agent, position(agent), WRITER) == OK
@@ -72,6 +74,7 @@ def test_agents_compact_the_rows_that_they_write(agent, resource):
     assert save(agent, seen, WRITER, resource=resource) == OK
 
 
+@pytest.mark.matrix
 def test_records_far_behind_a_sum_are_merged_later(agent, person):
     for _ in range(3):
         as_person(person, SHELVE * 9)
@@ -87,6 +90,7 @@ def test_compacting_write_conflicts_with_the_records_that_it_merges(agent, perso
     assert save(agent, seen, WRITER, compacts=True) == STALE
 
 
+@pytest.mark.matrix
 def test_compacting_write_has_seen_the_changes_beside_an_open_transaction(agent, person, connect):
     with connect().transaction() as slow:
         slow.connection.execute("SELECT txid_current()")
@@ -96,6 +100,7 @@ def test_compacting_write_has_seen_the_changes_beside_an_open_transaction(agent,
     assert save(agent, seen, WRITER) == OK
 
 
+@pytest.mark.matrix
 def test_row_trigger_compacts_only_a_share_of_a_bulk_statement(person):
     person.execute("DROP TRIGGER ringfence_statement_update ON products")
     bulk = "UPDATE products SET price = price + 1 WHERE id > 4;"

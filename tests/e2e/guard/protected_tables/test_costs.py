@@ -18,6 +18,7 @@ def pages_of(database, statement):
         return int(value(database, PAGES) - before)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [500, pytest.param(2_000, marks=pytest.mark.long)])
 def test_compaction_under_an_old_snapshot(person, connect, size):
     person.execute("CREATE SEQUENCE ids START 100; TRUNCATE ringfence.changes")
@@ -40,6 +41,7 @@ def test_compaction_under_an_old_snapshot(person, connect, size):
     assert value(person, "SELECT count(*) FROM ringfence.changes") == 2
 
 
+@pytest.mark.matrix
 def test_version_of_a_key_with_a_partial_index(person):
     protect, pages = "SELECT ringfence.protect('posts', 'post/{slug}')", []
     person.execute("""CREATE TABLE posts (slug text, deleted date); INSERT INTO posts VALUES ('old', now());

@@ -38,6 +38,7 @@ TOUCH_AT_COMMIT = """
 CREATE = "INSERT INTO comments VALUES (91, 9); INSERT INTO notes VALUES (9);"
 
 
+@pytest.mark.matrix_except("update", "cascade")
 @pytest.mark.parametrize("handler", OUTSIDE.values(), ids=OUTSIDE)
 def test_change_needs_a_scope_even_on_a_create_route(agent, handler):
     agent.execute("UPDATE notes SET parent = 1 WHERE id = 2")
@@ -49,6 +50,7 @@ def test_change_needs_a_scope_even_on_a_create_route(agent, handler):
     assert value(agent, "SELECT count(*) FROM ringfence.unchecked_changes") == 0
 
 
+@pytest.mark.matrix_except("TRUNCATE*")
 @pytest.mark.parametrize("handler", ["TRUNCATE comments", edit(99, "comments")])
 def test_no_grant_covers_a_change_without_a_resource(agent, handler):
     agent.execute("INSERT INTO comments VALUES (99, NULL)")
@@ -62,6 +64,7 @@ def test_only_a_create_route_inserts_outside_its_grant(agent):
     assert (result["outcome"], result["version"]) == (OK, version(agent, "note/9"))
 
 
+@pytest.mark.matrix
 def test_first_one_to_one_child_is_not_a_new_resource(agent):
     agent.execute(
         "CREATE TABLE covers (id integer PRIMARY KEY); SELECT ringfence.protect('covers', 'note/{id}')"
@@ -69,6 +72,7 @@ def test_first_one_to_one_child_is_not_a_new_resource(agent):
     assert write(agent, request(None, "notes"), "INSERT INTO covers VALUES (2)")["outcome"] == "out_of_scope"
 
 
+@pytest.mark.matrix_except("entry1-*", "entry2-*", "entry3-*")
 @pytest.mark.parametrize(
     ("entry", "outcome"),
     [
@@ -120,6 +124,7 @@ def test_handler_cannot_catch_the_rejection(agent):
     assert result["outcome"] == "out_of_scope"
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("is_create_route", [False, True])
 def test_statement_outside_the_grant_fails_at_once(agent, is_create_route):
     attempt = request(None, "notes", "note/1") if is_create_route else request(version(agent))
@@ -134,7 +139,7 @@ def test_statement_outside_the_grant_fails_at_once(agent, is_create_route):
             assert result["outcome"] == "out_of_scope", statement
 
 
-@pytest.mark.matrix_except("statements0", "statements2")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "statements",
     [
@@ -152,6 +157,7 @@ def test_statements_of_a_create_route_can_change_its_new_rows(agent, statements)
     assert result["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_change_that_was_rolled_back_does_not_count(agent):
     seen = version(agent)
     result = write(agent, request(seen), f"SAVEPOINT s; {edit(1)} {edit(2)} ROLLBACK TO s; {edit(1)}")
@@ -182,6 +188,7 @@ def test_calls_of_released_guards_are_covered(agent, path):
         assert result["outcome"] == outcome
 
 
+@pytest.mark.matrix_except("2-*")
 @pytest.mark.parametrize(("note", "outcome"), [(3, OK), (2, "out_of_scope")])
 def test_nested_write_has_its_own_grant(agent, note, outcome):
     with guarded(agent, request(version(agent), "note/1", "note/3")) as result:
@@ -193,6 +200,7 @@ def test_nested_write_has_its_own_grant(agent, note, outcome):
     assert result["outcome"] == outcome
 
 
+@pytest.mark.matrix
 def test_requests_can_share_a_test_transaction(agent):
     with agent.transaction():
         seen = write(agent, request(version(agent)))["version"]
@@ -201,6 +209,7 @@ def test_requests_can_share_a_test_transaction(agent):
         assert write(agent, request(seen))["outcome"] == "stale_version"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("has_summary", [False, True])
 def test_rejection_of_a_new_row_names_its_collection_and_the_owners_options(agent, has_summary):
     agent.execute(

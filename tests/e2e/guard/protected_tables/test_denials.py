@@ -39,14 +39,7 @@ def comments_below_their_note(agent):
     )
 
 
-@pytest.mark.matrix_except(
-    "denied-*",
-    "other action-False",
-    "exception-True",
-    "later rule-False",
-    "other case-False",
-    "other rows-False",
-)
+@pytest.mark.matrix_except("denied-False", "exception-True")
 @pytest.mark.parametrize("check_statements", [False, True])
 @pytest.mark.parametrize(
     ("rules", "outcome"),
@@ -71,6 +64,7 @@ def test_approved_cascade(agent, rules, outcome, check_statements):
         assert "note/1/12, on which a rule denies the action `delete`" in result["detail"]
 
 
+@pytest.mark.matrix_except("{}")
 @pytest.mark.parametrize("fields", [{}, {"preview": True}, {"deadline_ms": 60_000}], ids=str)
 def test_own_resource_is_left_to_the_cluster(agent, fields):
     attempt = under([deny("note/1")], request(version(agent), **fields))
@@ -88,6 +82,7 @@ def test_other_row_is_denied(agent):
     assert write(agent, under(rules, request(version(agent))), edit(3))["outcome"] == OK
 
 
+@pytest.mark.matrix_except("1-*")
 @pytest.mark.parametrize(("row", "handler"), [(1, edit(1)), (7, "INSERT INTO notes VALUES (7)")])
 def test_other_spelling_is_denied(agent, row, handler):
     attempt = request(version(agent, f"note/{row}"), f"note/0{row}")
@@ -102,6 +97,7 @@ def test_create_route_inserts_no_denied_row_outside_its_grant(agent, row, outcom
     assert write(agent, attempt, handler)["outcome"] == outcome
 
 
+@pytest.mark.matrix
 def test_handler_is_stopped_at_its_change_to_a_denied_new_row(agent):
     attempt = request(None, "notes/new", action="create", expected_versions=None, check_statements=True)
     attempt["grant"]["rules"] = [deny("note/7")]

@@ -30,7 +30,7 @@ def test_without_summary_no_handler_runs_before_the_approval(inventory):
     assert result["outcome"] == HELD and "summary" not in result
 
 
-@pytest.mark.matrix_except("held1-*", "held2-*")
+@pytest.mark.matrix_except("held1-*")
 @pytest.mark.parametrize(
     ("held", "handler", "covers"),
     [
@@ -48,6 +48,7 @@ def test_an_approval_covers_what_the_dry_run_has_changed(inventory, held, handle
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_more_than_64_scopes_become_collections(inventory):
     inventory.database.execute("INSERT INTO ports (device) SELECT 1 FROM generate_series(1, 15)")
     handler = f"{DELETE} OR id = 2"
@@ -59,6 +60,7 @@ def test_more_than_64_scopes_become_collections(inventory):
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_new_row_below_a_new_one_is_covered_by_the_upper_collection(inventory):
     inventory.database.execute("""SELECT ringfence.unprotect('ports');
         SELECT ringfence.protect('ports', 'device/{device}/port/{id}')""")
@@ -74,6 +76,7 @@ def test_a_new_row_below_a_new_one_is_covered_by_the_upper_collection(inventory)
     assert inventory.run(approved(attempt, result), nested)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_create_route_asks_for_new_rows_that_need_approval_and_needs_no_lease_for_others(inventory):
     attempt = inventory.attempt("port/**", resource="device", action="create")
     result = inventory.run(attempt, NEW_PORT)
@@ -85,6 +88,7 @@ def test_a_create_route_asks_for_new_rows_that_need_approval_and_needs_no_lease_
     assert inventory.run(attempt, NEW_PORT)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_all_missing_scopes_are_named_at_the_end(inventory):
     attempt = inventory.attempt("device/**")
     attempt["grant"]["scopes"] = [{"s": "device/1", "m": "x", "apr": ["*"]}]
@@ -108,6 +112,7 @@ def test_a_stale_or_denied_write_gets_no_summary(inventory, person):
         assert (result["outcome"], result["resource"]) == (FORBIDDEN, denied)
 
 
+@pytest.mark.matrix
 def test_a_change_during_the_dry_run_asks_nobody(inventory, person):
     with guarded(inventory.database, inventory.attempt("port/**")) as result:
         person.execute("UPDATE ports SET name = 'person' WHERE id = 7")
@@ -115,6 +120,7 @@ def test_a_change_during_the_dry_run_asks_nobody(inventory, person):
     assert (result["outcome"], result["resource"]) == ("busy", "port/7")
 
 
+@pytest.mark.matrix
 def test_a_grant_that_does_not_mark_denials_gets_no_covers(inventory):
     attempt = inventory.attempt("port/**")
     del attempt["grant"]["denials"]
@@ -122,7 +128,7 @@ def test_a_grant_that_does_not_mark_denials_gets_no_covers(inventory):
     assert (result["outcome"], result["resource"]) == (HELD, "port/1") and "summary" not in result
 
 
-@pytest.mark.matrix_except("abandon-device/*", "close-port/*", "fail-port/*")
+@pytest.mark.matrix_except("abandon-device/*")
 @pytest.mark.parametrize("held", ["device/**", "port/**"])
 @pytest.mark.parametrize(
     "ending",
@@ -142,7 +148,7 @@ def test_a_dry_run_cannot_commit(inventory, held, ending):
     assert inventory.rows() == before
 
 
-@pytest.mark.matrix_except("abandon-device/1", "finish-device/01", "free-device/1")
+@pytest.mark.matrix
 @pytest.mark.parametrize("resource", ["device/1", "device/01"])
 @pytest.mark.parametrize(
     ("admission", "ending", "states"),
@@ -172,6 +178,7 @@ def test_a_failed_dry_run_commits_its_fence_only_after_a_rollback(
     assert value(database, "SELECT count(*) > 0 FROM ringfence.marks")
 
 
+@pytest.mark.matrix
 def test_a_handler_can_commit_and_check_its_constraints(inventory):
     attempt = inventory.attempt("port/**")
     handler = f"{DELETE}; SELECT ringfence.check_so_far(); DELETE FROM devices WHERE id = 2"
@@ -180,6 +187,7 @@ def test_a_handler_can_commit_and_check_its_constraints(inventory):
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_constraints_are_deferred_again_for_the_rest_of_the_transaction(inventory):
     database = inventory.database
     with database.transaction(force_rollback=True):
@@ -232,6 +240,7 @@ def test_a_statement_is_verified_and_used_even_if_only_a_changed_row_needs_it(in
     assert used == attempt["approval"]["operation"]
 
 
+@pytest.mark.matrix_except("*id <= 3-*", "INSERT*", "*-None")
 @pytest.mark.parametrize(
     ("handler", "problem"),
     [
@@ -252,6 +261,7 @@ def test_an_approved_write_does_neither_more_nor_less(inventory, handler, proble
         assert "device/1" in result["resources"]
 
 
+@pytest.mark.matrix
 def test_a_statement_without_a_summary_limits_only_the_scopes(inventory):
     attempt = inventory.attempt("port/**")
     assert inventory.run(approved(attempt, {"covers": ["port/1"]}), DELETE)["outcome"] == STALE
@@ -266,7 +276,7 @@ def test_no_row_can_change_after_an_approved_write_has_settled(inventory):
     assert result["outcome"] == FORBIDDEN
 
 
-@pytest.mark.matrix_except("*-fields0-*", "*-fields2-*", "*-fields1-*")
+@pytest.mark.matrix_except("*-fields0-*")
 @pytest.mark.parametrize(
     ("edit", "fields", "conflicts"),
     [
@@ -284,6 +294,7 @@ def test_an_old_summary_does_not_fit_new_data(inventory, person, edit, fields, c
     assert (result["outcome"], result.get("resources")) == (STALE if conflicts else OK, conflicts)
 
 
+@pytest.mark.matrix
 def test_only_the_writer_of_the_dry_run_may_change_its_resources_meanwhile(inventory):
     def attempt(writer, *held):
         positions = f"{position(inventory.database)},writer={writer * 32}"
@@ -298,12 +309,14 @@ def test_only_the_writer_of_the_dry_run_may_change_its_resources_meanwhile(inven
     assert inventory.run(sealed | {"positions": attempt("b")["positions"]}, PRICE)["outcome"] == STALE
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("fields", [{"deadline_ms": 1000}, {"compare": False}])
 def test_a_summary_needs_a_write_that_the_database_checks(inventory, fields):
     with pytest.raises(psycopg.DatabaseError, match="a summary needs compare"):
         inventory.run(inventory.attempt(**fields), PRICE)
 
 
+@pytest.mark.matrix
 def test_a_restart_between_the_dry_run_and_the_write_needs_a_new_approval(inventory):
     attempt = inventory.approve(inventory.attempt("device/**"), PRICE)
     # PostgreSQL empties this table in a crash recovery.
@@ -314,6 +327,7 @@ def test_a_restart_between_the_dry_run_and_the_write_needs_a_new_approval(invent
     assert result["outcome"] == STALE and "the database restarted" in result["detail"]
 
 
+@pytest.mark.matrix
 def test_a_write_in_more_than_64_collections_must_be_split(inventory):
     inventory.database.execute("""CREATE TABLE items (kind integer PRIMARY KEY);
         INSERT INTO items SELECT generate_series(1, 65);

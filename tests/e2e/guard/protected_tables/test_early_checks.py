@@ -35,7 +35,7 @@ def price(number):
     return f"UPDATE products SET price = price + 1 WHERE id = {number};"
 
 
-@pytest.mark.matrix_except("*-fields0-*", "*-fields5-*", "*-fields6-*", "*-fields7-*")
+@pytest.mark.matrix_except("*-fields0-*")
 @pytest.mark.parametrize(
     ("change", "handler", "fields", "outcome"),
     [
@@ -88,6 +88,7 @@ def test_creation_can_take_several_commits(agent, steps):
     assert (result["outcome"], result["created"]) == (OK, "note/9")
 
 
+@pytest.mark.matrix
 def test_positions_decide_about_a_subject_that_the_write_changes_later(agent, person, seen):
     with guarded(agent, checked(seen, resource="product/1", disregards_independent=True)) as result:
         person.execute(SALE)
@@ -106,6 +107,7 @@ def test_end_of_the_write_checks_everything_again(agent, person, seen):
     )
 
 
+@pytest.mark.matrix
 def test_rollback_to_a_savepoint_undoes_a_check(agent, person, seen):
     person.execute(EDIT)
     undone = f"SAVEPOINT own; {price(2)} {CHECK} {EDIT} ROLLBACK TO own;"
@@ -120,6 +122,7 @@ def test_rollback_to_a_savepoint_undoes_a_check(agent, person, seen):
         assert value(agent, LOCKS) == before + 1
 
 
+@pytest.mark.matrix
 def test_nested_write_does_not_hide_the_changes_of_the_enclosing_one(agent, person, seen):
     person.execute(EDIT)
     with transaction(agent) as result:
@@ -132,12 +135,14 @@ def test_nested_write_does_not_hide_the_changes_of_the_enclosing_one(agent, pers
     assert result["resources"] == ["product/1"]
 
 
+@pytest.mark.matrix
 def test_check_outside_a_guarded_write_does_nothing(person):
     with person.transaction():
         person.execute(EDIT + CHECK)
         assert value(person, LOCKS) == 0
 
 
+@pytest.mark.matrix
 def test_second_agent_on_a_resource_stops_at_its_check(agent, connect, seen):
     """The two change different rows, so without the lock both would continue, and one would fail late."""
     other = connect()
@@ -155,6 +160,7 @@ def test_second_agent_on_a_resource_stops_at_its_check(agent, connect, seen):
     assert result["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_checks_take_64_locks_in_all_and_delay_no_other_write(agent, connect):
     agent.execute("INSERT INTO products SELECT generate_series(5, 200)")
     attempt = checked(position(agent))

@@ -26,7 +26,7 @@ def claim(agent, attempt):
     return result
 
 
-@pytest.mark.matrix_except("UPDATE products*-protected", "UPDATE stock*-unprotected")
+@pytest.mark.matrix_except("UPDATE products*-protected")
 @on_both_routes
 @pytest.mark.parametrize(
     ("change", "action"),
@@ -46,10 +46,12 @@ def test_only_an_existing_row_needs_a_read(agent, compare):
         assert claim(agent, effect(compare=compare, resource=resource))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_matching_version_counts_as_the_read(agent):
     assert claim(agent, effect(expected_versions=[str(version(agent, "product/1"))]))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_service_without_positions_fails_with_the_remedy(agent):
     with pytest.raises(DatabaseError, match="declare the route `protected`"):
         claim(agent, effect(compare=False, positions=None))
@@ -63,6 +65,7 @@ def test_the_claim_does_not_pass_a_change_that_is_still_open(agent, person, seen
         assert claim(agent, effect(seen, may_hold_rows=True))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_stale_retry_says_that_the_first_attempt_is_unresolved(agent, person, seen):
     attempt = effect(seen, lookup=True, deadline_ms=1, now_unix_ms=1000)
     assert claim(agent, attempt)["outcome"] == OK

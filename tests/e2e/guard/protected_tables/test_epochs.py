@@ -160,6 +160,7 @@ def test_a_recovery_outdates_only_earlier_versions(agent):
     assert write(agent, request(present, "product/1"), EDIT)["version"] == present + 1 > earlier + 1
 
 
+@pytest.mark.matrix
 def test_conflict_with_an_earlier_epoch_does_not_claim_a_change(agent, person):
     agent.execute(SHOP)
     earlier = position(person)
@@ -190,7 +191,7 @@ def test_read_only_transaction_gets_a_foreign_position_until_a_refill(agent, per
     assert write(agent, checked(FOREIGN, f"product/1={position(person)}"), EDIT)["outcome"] == OK
 
 
-@pytest.mark.matrix_except("COMMIT")
+@pytest.mark.matrix
 @pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
 def test_reader_waits_for_a_concurrent_refill(agent, person, ending):
     agent.execute(SHOP + FORGET)
@@ -225,6 +226,7 @@ def test_snapshot_from_before_a_refill_gets_a_foreign_position(agent, person):
     assert position(person) == FOREIGN
 
 
+@pytest.mark.matrix
 def test_reseed_that_overlaps_a_refill_raises_the_epoch(agent, person):
     for _ in range(10):
         agent.execute(FORGET)
@@ -234,6 +236,7 @@ def test_reseed_that_overlaps_a_refill_raises_the_epoch(agent, person):
         assert before[:20] < position(agent)[:20]
 
 
+@pytest.mark.matrix
 def test_upgrade_raises_the_epoch_and_keeps_a_reader_working(empty, postgres):
     postgres.sql(dsn_of(empty, "postgres"), READER)
     empty.execute(migrations("00[01]*") + migrations("0020*") + SHOP)

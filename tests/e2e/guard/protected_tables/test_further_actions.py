@@ -95,12 +95,14 @@ def test_rules_on_a_further_action_apply_to_other_rows(agent, attempt):
         assert write(agent, under(attempt(), other), edit(2))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_denial_of_a_further_action_on_the_own_resource_is_left_to_the_cluster(agent, attempt):
     large = under(attempt(**LARGE), deny("note/1", "large"))
     assert write(agent, large)["outcome"] == HELD
     assert write(agent, approved(large))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_create_route_inserts_no_row_on_which_a_further_action_is_denied(agent):
     def create(**fields):
         attempt = request(None, "notes/new", action="create", expected_versions=None, **fields)
@@ -110,6 +112,7 @@ def test_create_route_inserts_no_row_on_which_a_further_action_is_denied(agent):
     assert (create(**LARGE), create()) == (FORBIDDEN, OK)
 
 
+@pytest.mark.matrix
 def test_rules_that_cause_a_request(attempt, admit):
     cases = [
         ("comment/**", [rule("comment/11")], HELD),
@@ -135,6 +138,7 @@ def test_rules_that_cause_a_request(attempt, admit):
     assert found == cases
 
 
+@pytest.mark.matrix
 def test_grant_without_rules_causes_a_request_by_its_entries(attempt, admit):
     scopes = [entry("note/1", apr=[]), entry("comment/11", apr=["put"]), entry("comment/12", apr=["delete"])]
     for scope, outcome in [("comment/**", HELD), ("comment/11", HELD), ("comment/12", OK)]:
@@ -155,6 +159,7 @@ def test_approval_covers_a_cascade_only_if_it_is_declared(agent, attempt):
     assert write(agent, approved(under(attempt(**COMMENTS))), DELETE)["outcome"] == OK
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("check_statements", [False, True])
 def test_covered_row_must_be_leased_and_not_denied(agent, attempt, check_statements):
     def delete(*rules, **claims):
@@ -168,11 +173,13 @@ def test_covered_row_must_be_leased_and_not_denied(agent, attempt, check_stateme
     assert delete(deny("comment/21"), rule("comment/**")) == OK
 
 
+@pytest.mark.matrix
 def test_statement_for_a_covered_row_does_not_overrule_its_denial(agent, attempt):
     covering = approved(under(attempt(**COMMENTS), deny("comment/11")), resource="comment/11")
     assert write(agent, covering, edit(11, "comments"))["outcome"] == HELD
 
 
+@pytest.mark.matrix
 def test_grant_that_cannot_mark_denials_covers_nothing_further(agent, attempt, admit):
     assert admit(under(attempt(**COMMENTS), rule("comment/**"), denials=None)) == OK
 

@@ -28,6 +28,7 @@ def test_text_keys_are_escaped_as_in_the_sdk(agent):
         assert write(agent, request(seen, resource), "UPDATE items SET body = 'x'")["version"] == seen + 1
 
 
+@pytest.mark.matrix
 def test_no_key_rejects_a_person(person):
     protect_items(person, "text")
     for name in (None, "", "/", "/".join(map(str, range(3000)))):
@@ -35,7 +36,7 @@ def test_no_key_rejects_a_person(person):
     assert person.execute("UPDATE items SET body = 'x'").rowcount == 4
 
 
-@pytest.mark.matrix_except("date-*", "price-*")
+@pytest.mark.matrix_except("date-*")
 @pytest.mark.parametrize(
     ("key_type", "key"),
     [
@@ -126,12 +127,14 @@ def test_other_spelling_has_the_version_and_needs_the_lease_of_the_row(agent, pe
     assert write(agent, request(seen + 1, "note/01", grant=subtree))["version"] == seen + 2
 
 
+@pytest.mark.matrix
 def test_resource_below_a_text_key_is_not_protected(agent):
     protect_items(agent, "text")
     result = write(agent, request(7, "item/a/settings"), "")
     assert (result["outcome"], result["protected"]) == (OK, False)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("row_security", ["DISABLE", "ENABLE"])
 def test_row_is_created_once_under_another_spelling(agent, row_security):
     agent.execute(f"""ALTER TABLE notes {row_security} ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;

@@ -35,7 +35,7 @@ def connect(empty, cleanup):
     return lambda: cleanup.enter_context(psycopg.connect(empty.info.dsn, autocommit=True))
 
 
-@pytest.mark.matrix_except("migrate", "protect")
+@pytest.mark.matrix_except("migrate")
 def test_person_edits_while_the_change_waits_and_it_completes_afterwards(empty, connect, change):
     def change_in_own_transaction():
         with empty.transaction():
@@ -57,7 +57,7 @@ def test_person_edits_while_the_change_waits_and_it_completes_afterwards(empty, 
     )
 
 
-@pytest.mark.matrix_except("unprotect")
+@pytest.mark.matrix
 def test_change_gives_up_at_the_caller_s_lock_timeout(empty, connect, change):
     empty.execute("SET lock_timeout = '200ms'")
     with (report := connect()).transaction():
@@ -68,6 +68,7 @@ def test_change_gives_up_at_the_caller_s_lock_timeout(empty, connect, change):
     change(empty)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("change", ["migrate"], indirect=True)
 def test_statement_timeout_does_not_end_the_retries_of_a_migration(empty, connect, change):
     empty.execute("SET lock_timeout = '1s'; SET statement_timeout = '500ms'")
@@ -82,6 +83,7 @@ def test_statement_timeout_does_not_end_the_retries_of_a_migration(empty, connec
     assert value(empty, "SHOW statement_timeout") == "500ms"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("change", ["migrate"], indirect=True)
 def test_deadlock_with_the_caller_s_own_lock_is_not_retried(empty, connect, change):
     """No retry can release that lock. The person looks for a deadlock only once, before there is one."""

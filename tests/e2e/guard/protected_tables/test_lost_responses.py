@@ -53,6 +53,7 @@ def test_record_without_a_response_keeps_the_position_and_the_resources(agent):
     assert dict(look_up(agent, "bob")["kept_headers"]) == position
 
 
+@pytest.mark.matrix
 def test_kept_headers_are_evicted_with_the_responses(agent):
     create(agent, CREATE, None)
     retire = "SELECT ringfence.retire_before(cluster, tenant, ended_unix_ms + %s) FROM ringfence.operations"
@@ -65,10 +66,12 @@ def test_kept_headers_are_evicted_with_the_responses(agent):
     assert (retry["error"], retry["state"]) == ("answer_too_large", "succeeded")
 
 
+@pytest.mark.matrix
 def test_long_list_ends_with_a_star(agent):
     _, result = create(agent, "INSERT INTO items SELECT generate_series(100, 199)", 201)
     assert json.loads(result["created_resources"])[-2:] == ["item/163", "*"]
 
 
+@pytest.mark.matrix
 def test_write_that_creates_nothing_has_no_list(agent):
     assert "created_resources" not in create(agent, "SELECT", 200)[1]

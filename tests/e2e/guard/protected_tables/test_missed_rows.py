@@ -18,6 +18,7 @@ def write_as_tenant(agent, request):
     return lambda attempt, handler: write(agent, attempt, AS_TENANT + handler + request.param)
 
 
+@pytest.mark.matrix_except("always hidden")
 def test_hidden_row_is_not_created_again(write_as_tenant):
     replace = "DELETE FROM notes WHERE id = 3; INSERT INTO notes VALUES (3);"
     add_child = "INSERT INTO comments VALUES (31, 3);"
@@ -26,6 +27,7 @@ def test_hidden_row_is_not_created_again(write_as_tenant):
         assert write_as_tenant(request(None, "notes"), handler)["outcome"] == "out_of_scope"
 
 
+@pytest.mark.matrix_except("always hidden")
 def test_hidden_row_is_created_versioned_and_deleted(agent, person, write_as_tenant):
     seen = version(agent, "note/01")
     person.execute(AS_TENANT + edit(1))
@@ -39,6 +41,7 @@ def test_hidden_row_is_created_versioned_and_deleted(agent, person, write_as_ten
         assert (created["outcome"], created["version"]) == (OK, version(agent, f"note/{note}"))
 
 
+@pytest.mark.matrix
 def test_any_key_can_contain_a_slash(agent):
     agent.execute(FILES)
     for bucket, path in [("b", "plans/a.md"), ("c/d", "e/f")]:

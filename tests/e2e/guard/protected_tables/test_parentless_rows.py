@@ -28,7 +28,7 @@ def outcome(agent, handler, *items, scope="note/**"):
     return run(agent, handler, *items, scope=scope)["outcome"]
 
 
-@pytest.mark.matrix_except("adoption", "edit", "deletion", "insertion")
+@pytest.mark.matrix_except("edit")
 @pytest.mark.parametrize(
     ("change", "handler"),
     [
@@ -54,6 +54,7 @@ def test_a_write_conflicts_only_with_an_unseen_change_of_its_row(agent, person, 
     assert rows(agent) != before
 
 
+@pytest.mark.matrix
 def test_setting_only_the_parent_conflicts_only_with_its_removal(agent, person):
     seen = position(agent)
     person.execute(EDIT + "UPDATE comments SET note_id = NULL WHERE id = 21")
@@ -61,6 +62,7 @@ def test_setting_only_the_parent_conflicts_only_with_its_removal(agent, person):
     assert outcome(agent, ADOPT, seen) == OK
 
 
+@pytest.mark.matrix
 def test_a_write_conflicts_with_another_agents_but_not_with_its_own(agent):
     seen, writer = position(agent), "writer=" + "a" * 32
     for handler in ("UPDATE comments SET note_id = NULL WHERE id = 11", edit(11, "comments")):
@@ -74,6 +76,7 @@ def test_an_edit_needs_a_grant_and_a_position(agent):
         assert write(agent, checked() | grant_for("note/**").attempt(), handler)["outcome"] == UNREAD
 
 
+@pytest.mark.matrix
 def test_a_new_row_and_an_adoption_need_no_grant_for_the_row(agent):
     create = "INSERT INTO comments VALUES (97, NULL);" + CHECK + edit(97, "comments") + CHECK
     assert outcome(agent, create, position(agent), scope="note/3") == OK
@@ -86,6 +89,7 @@ def test_a_new_row_and_an_adoption_need_no_grant_for_the_row(agent):
     )
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("key", ["", ", at timestamptz DEFAULT clock_timestamp() PRIMARY KEY"])
 def test_rows_without_a_usable_key_share_a_resource_under_their_other_keys(agent, person, key):
     agent.execute(f"""
@@ -98,6 +102,7 @@ def test_rows_without_a_usable_key_share_a_resource_under_their_other_keys(agent
     assert outcome(agent, insert, seen) == outcome(agent, "DELETE FROM pins", position(agent)) == OK
 
 
+@pytest.mark.matrix
 def test_a_renamed_primary_key_rejects_no_person(agent, person):
     agent.execute("ALTER TABLE comments RENAME id TO number")
     seen, handler = position(agent), "UPDATE comments SET body = body || 'x' WHERE number = 98"

@@ -34,6 +34,7 @@ def test_roles_need_no_further_privileges(agent, person, superuser):
     assert write(agent, request(seen + 2, "note/1", "note/2"), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix_except("SERIALIZABLE")
 @pytest.mark.parametrize("level", LEVELS)
 def test_two_people_touch_parents_in_opposite_orders(connect, level):
     first, second = connect(), connect()
@@ -48,6 +49,7 @@ def test_two_people_touch_parents_in_opposite_orders(connect, level):
     assert version(first) == seen + 2
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("level", LEVELS)
 def test_person_edits_a_sibling_after_a_commit_that_their_snapshot_misses(connect, level):
     first, second = connect(), connect()
@@ -60,6 +62,7 @@ def test_person_edits_a_sibling_after_a_commit_that_their_snapshot_misses(connec
     assert version(first) == seen + 2
 
 
+@pytest.mark.matrix_except("0")
 @pytest.mark.parametrize("handler_s", [0, 0.92])
 def test_agent_is_the_victim_of_a_lock_cycle(agent, person, handler_s):
     """The person waits first, so PostgreSQL would abort the person after one second."""
@@ -78,6 +81,7 @@ def test_agent_is_the_victim_of_a_lock_cycle(agent, person, handler_s):
     assert result["outcome"] == "busy"
 
 
+@pytest.mark.matrix
 def test_slow_agent_continues_if_no_one_waits(connect, superuser):
     agent = superuser
     agent.execute("SET deadlock_timeout = 100; SET ROLE app_owner")
@@ -86,6 +90,7 @@ def test_slow_agent_continues_if_no_one_waits(connect, superuser):
     )
 
 
+@pytest.mark.matrix_except("READ COMMITTED")
 @pytest.mark.parametrize("compactor", [*LEVELS[:2], "agent", "retire_before"])
 def test_compaction_keeps_the_version(person, compactor):
     accumulate_records(person)
@@ -100,6 +105,7 @@ def test_compaction_keeps_the_version(person, compactor):
     assert (value(person, RECORDS), version(person)) == (2, seen + 1)
 
 
+@pytest.mark.matrix
 def test_bulk_statement_takes_no_lock_per_row(person):
     begin(person, "REPEATABLE READ")
     person.execute("INSERT INTO notes SELECT generate_series(4, 2000)")

@@ -38,6 +38,7 @@ def outcome(agent, handler, *items, **fields):
     return write(agent, checked(*items, **fields), handler)["outcome"]
 
 
+@pytest.mark.matrix_except("nested", "same value", "cascade")
 @pytest.mark.parametrize(
     ("change", "handler", "conflicts"),
     [
@@ -59,6 +60,7 @@ def test_unseen_change_conflicts_until_it_is_read_directly(agent, person, seen, 
     assert outcome(agent, handler, seen, *(f"{each}={position(agent)}" for each in conflicts)) == OK
 
 
+@pytest.mark.matrix
 def test_truncation_conflicts_with_a_resource_that_it_may_have_deleted(agent, person):
     person.execute(CREATE)
     seen = position(agent)
@@ -72,12 +74,14 @@ def test_changes_elsewhere_do_not_conflict(agent, person, seen):
     assert outcome(agent, EDIT, seen) == OK
 
 
+@pytest.mark.matrix
 def test_direct_read_is_also_the_position_of_other_resources(agent, person, seen):
     assert outcome(agent, EDIT, f"product/2={seen}") == OK
     assert outcome(agent, EDIT, f"product/2={seen}") == STALE
     assert outcome(agent, EDIT, f"product/1={seen}", f"product/1={position(agent)}") == STALE
 
 
+@pytest.mark.matrix_except("product")
 @on_both_routes
 def test_change_during_the_handler_conflicts(agent, person, seen, resource):
     with guarded(agent, checked(seen, resource=resource)) as result:
@@ -94,6 +98,7 @@ def test_two_agents_in_different_rows_of_one_resource_take_turns(agent, person, 
     assert outcome(person, SHELVE, seen, resource="offer") == STALE
 
 
+@pytest.mark.matrix_except("0")
 @pytest.mark.parametrize("older", [0, 9])
 def test_transaction_in_progress_at_the_read_is_unseen(agent, person, connect, seen, older):
     for _ in range(older):
@@ -107,6 +112,7 @@ def test_transaction_in_progress_at_the_read_is_unseen(agent, person, connect, s
     assert outcome(agent, EDIT, during) == STALE
 
 
+@pytest.mark.matrix
 def test_long_transaction_hides_no_later_change(agent, person):
     person.execute("BEGIN; SELECT txid_current()")
     agent.execute(EDIT)
@@ -120,6 +126,7 @@ def test_write_without_a_position_can_only_create(agent):
     assert outcome(agent, CREATE + "UPDATE products SET price = 1 WHERE id = 9") == OK
 
 
+@pytest.mark.matrix
 def test_deferred_trigger_is_checked_at_the_commit(agent, person, seen):
     person.execute("""CREATE FUNCTION shelve() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN UPDATE stock SET shelf = 7 WHERE id = NEW.product; RETURN NULL; END';
@@ -143,7 +150,7 @@ def test_response_names_the_writer_and_never_advances(agent, person, seen):
     assert response_to() > seen and response_to(seen) != response_to(seen)
 
 
-@pytest.mark.matrix_except("product")
+@pytest.mark.matrix
 @on_both_routes
 def test_own_changes_do_not_conflict_although_each_write_compacts(agent, seen, resource):
     assert outcome(agent, EDIT, WRITER, check_positions=False) == OK
@@ -154,6 +161,7 @@ def test_own_changes_do_not_conflict_although_each_write_compacts(agent, seen, r
     assert outcome(agent, EDIT, seen, WRITER.replace("a", "b"), resource=resource) == STALE
 
 
+@pytest.mark.matrix
 def test_compaction_keeps_a_conflict_and_makes_none(agent, person, seen):
     person.execute(EDIT * 9 + SALE * 9)
     later = position(agent)
@@ -201,27 +209,32 @@ def test_each_database_picks_its_own_positions(agent, person, seen):
     assert "a database from which the caller has no position" in result["detail"]
 
 
+@pytest.mark.matrix
 def test_position_without_a_database_counts_for_each(agent, seen):
     assert outcome(agent, EDIT, "1" + elsewhere(seen)[1:], seen) == STALE
 
 
+@pytest.mark.matrix
 def test_create_gives_a_first_position_of_its_database(agent, seen):
     with agent.transaction(force_rollback=True):
         assert admit(agent, checked(elsewhere(seen), WRITER))["position"].startswith(seen[:20])
     assert outcome(agent, CREATE, elsewhere(seen), WRITER) == OK
 
 
+@pytest.mark.matrix
 def test_record_from_a_server_with_higher_ids_does_not_conflict(agent, seen):
     agent.execute("INSERT INTO ringfence.changes VALUES ('product/1', 1, txid_current() + 1000000)")
     assert outcome(agent, EDIT, seen) == OK
 
 
+@pytest.mark.matrix
 def test_change_under_a_disabled_trigger_conflicts(agent, person, seen):
     person.execute(f"ALTER TABLE stock DISABLE TRIGGER USER; {SHELVE} ALTER TABLE stock ENABLE TRIGGER USER")
     assert outcome(agent, SHELVE, seen) == STALE
     assert outcome(agent, SHELVE, position(agent)) == OK
 
 
+@pytest.mark.matrix
 def test_write_with_over_64_conflicts_must_be_split(agent, person, seen):
     person.execute("INSERT INTO offers SELECT generate_series(100, 164)")
     result = write(agent, checked(seen), "DELETE FROM offers")
@@ -248,6 +261,7 @@ def test_route_can_require_a_direct_read_and_a_version_still_applies(agent, seen
     assert outcome(agent, EDIT, direct, expected_versions=current, **route) == OK
 
 
+@pytest.mark.matrix_except("product/1")
 @on_both_routes
 def test_sales_are_disregarded_only_if_the_route_declares_it(agent, person, seen, resource):
     for _ in range(10):
@@ -262,6 +276,7 @@ def test_sales_are_disregarded_only_if_the_route_declares_it(agent, person, seen
     assert result["outcome"] == OK
 
 
+@pytest.mark.matrix
 @on_both_routes
 def test_sale_that_also_edits_is_not_independent(agent, resource):
     for change in (SALE + EDIT, "UPDATE products SET quantity = 0, price = 0"):
@@ -303,6 +318,7 @@ def test_approved_write_must_pass_with_the_positions_of_its_request(agent, perso
     assert send(position(agent), {"read_positions": asked}) == STALE
 
 
+@pytest.mark.matrix
 def test_nested_write_leaves_the_check_in_force(agent, person, seen):
     person.execute(EDIT)
     with guarded(agent, checked(seen)) as result:
@@ -311,6 +327,7 @@ def test_nested_write_leaves_the_check_in_force(agent, person, seen):
     assert result["resources"] == ["product/1"]
 
 
+@pytest.mark.matrix
 def test_misconfiguration_is_an_error(agent, seen):
     for columns in ("{id}", "{updated}", "{missing}"):
         with pytest.raises(DatabaseError, match="cannot protect"):
@@ -319,6 +336,7 @@ def test_misconfiguration_is_an_error(agent, seen):
         admit(agent, checked(seen, deadline_ms=1000, disregards_independent=True))
 
 
+@pytest.mark.matrix
 def test_independent_columns_survive_a_refresh_and_their_removal(agent, person, seen):
     person.execute("SELECT ringfence.refresh_protections();" + SALE)
     assert outcome(agent, EDIT, seen) == STALE
@@ -327,6 +345,7 @@ def test_independent_columns_survive_a_refresh_and_their_removal(agent, person, 
     assert outcome(agent, EDIT, seen, WRITER, disregards_independent=True) == STALE
 
 
+@pytest.mark.matrix
 def test_migration_updates_the_tables_of_0_1_6_and_keeps_their_versions(empty):
     empty.execute(migrations("000[1-9]*") + migrations("001[0-8]*"))
     empty.execute(SHOP.replace(", independent => '{quantity}'", "") + EDIT)
@@ -340,7 +359,7 @@ def test_migration_updates_the_tables_of_0_1_6_and_keeps_their_versions(empty):
     assert outcome(empty, "UPDATE products SET price = price", seen) == STALE
 
 
-@pytest.mark.matrix_except("parent,list", "list,writer,parent")
+@pytest.mark.matrix_except("parent,list")
 @pytest.mark.parametrize("items", ["parent,list", "list,parent", "parent,list,writer", "list,writer,parent"])
 def test_direct_read_counts_as_the_oldest_of_joined_positions(agent, person, seen, items):
     person.execute("UPDATE products SET price = 1 WHERE id = 2")
@@ -351,6 +370,7 @@ def test_direct_read_counts_as_the_oldest_of_joined_positions(agent, person, see
     assert outcome(agent, EDIT, *joined) == OK
 
 
+@pytest.mark.matrix
 def test_direct_read_that_a_job_has_inherited_counts_only_for_its_resource(agent, person, seen):
     person.execute("UPDATE products SET price = 1 WHERE id < 3")
     sent = [position(agent), f"product/1={seen}", WRITER]
@@ -358,6 +378,7 @@ def test_direct_read_that_a_job_has_inherited_counts_only_for_its_resource(agent
     assert outcome(agent, "UPDATE products SET price = 2 WHERE id = 2", *sent) == OK
 
 
+@pytest.mark.matrix
 def test_shortened_positions_of_an_approval_keep_their_plain_position(agent, person, seen):
     person.execute(EDIT)
     later = position(agent)

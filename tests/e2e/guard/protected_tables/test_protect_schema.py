@@ -66,6 +66,7 @@ def test_each_table_gets_its_own_template_or_that_of_its_parent(shop):
     assert version(shop, ORDER) == seen + 2
 
 
+@pytest.mark.matrix
 def test_a_cascade_gets_a_warning_only_if_its_table_is_neither_protected_nor_excluded(shop):
     assert "cascade to" not in warnings_of(shop, call(parts=["related.tag"], exclude=["log", "taxes"]))
     shop.execute("DELETE FROM ringfence.excluded_tables")
@@ -74,6 +75,7 @@ def test_a_cascade_gets_a_warning_only_if_its_table_is_neither_protected_nor_exc
     assert "cascade to public.taxes," in warnings and "public.remarks" not in warnings
 
 
+@pytest.mark.matrix
 def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
     options = {
         "ignore": ["orders.seen"],
@@ -103,7 +105,7 @@ def test_a_repeat_touches_only_the_tables_that_have_changed(shop):
     assert version(shop, ORDER) > seen
 
 
-@pytest.mark.matrix_except("*ALTER id TYPE*", "DROP TRIGGER*")
+@pytest.mark.matrix_except("DROP TRIGGER*")
 @pytest.mark.parametrize(
     "change",
     [
@@ -124,6 +126,7 @@ def test_a_repeat_repairs_what_protect_would(shop, change):
     assert changed(shop, parts=parts) == []
 
 
+@pytest.mark.matrix
 def test_only_the_named_schema_is_protected(shop):
     shop.execute("CREATE SCHEMA other; CREATE TABLE other.items (id integer PRIMARY KEY)")
     with shop.transaction(force_rollback=True):
@@ -132,6 +135,7 @@ def test_only_the_named_schema_is_protected(shop):
     shop.execute("DROP SCHEMA other CASCADE")
 
 
+@pytest.mark.matrix_except("arguments0-*")
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -153,6 +157,7 @@ def test_an_invalid_call_gets_advice_and_changes_nothing(shop, arguments, messag
     assert value(shop, "SELECT count(*) FROM ringfence.protected_tables") == 0
 
 
+@pytest.mark.matrix
 def test_a_foreign_key_to_a_unique_column_makes_no_part(shop):
     shop.execute("""CREATE TABLE users (id integer PRIMARY KEY, email text UNIQUE);
         CREATE TABLE phones (id integer PRIMARY KEY, email text REFERENCES users (email))""")
@@ -161,6 +166,7 @@ def test_a_foreign_key_to_a_unique_column_makes_no_part(shop):
     assert "phones" in changed(shop)
 
 
+@pytest.mark.matrix
 def test_a_deleted_grandchild_changes_the_resource_of_its_replacement(shop):
     changed(shop)
     shop.execute("INSERT INTO lines VALUES (5, 1, 'eu'); INSERT INTO remarks VALUES (1, 5), (2, 5)")
@@ -176,6 +182,7 @@ def test_resources_are_never_renamed(shop):
     assert "remarks" not in changed(shop, parts=["related.tag"], exclude=["log", "remarks"])
 
 
+@pytest.mark.matrix
 def test_a_partition_is_detached_and_attached_again(shop):
     tag = "00000000-0000-0000-0000-000000000001"
     changed(shop)
@@ -200,6 +207,7 @@ def test_a_detached_partition_is_protected_before_its_table(shop):
     assert changed(shop) == ['"Tag"'] and changed(shop) == []
 
 
+@pytest.mark.matrix
 def test_a_renamed_table_keeps_its_resources(shop):
     changed(shop)
     seen = version(shop, ORDER)
@@ -209,7 +217,7 @@ def test_a_renamed_table_keeps_its_resources(shop):
     assert write(shop, request(version(shop, ORDER), ORDER), "DELETE FROM purchases")["outcome"] == OK
 
 
-@pytest.mark.matrix_except("archive")
+@pytest.mark.matrix
 @pytest.mark.parametrize("old", ["archive", "retired"])
 def test_a_table_that_takes_a_name_takes_its_resources(shop, old):
     shop.execute("CREATE TABLE items AS SELECT 1 AS id; ALTER TABLE items ADD PRIMARY KEY (id)")
@@ -221,6 +229,7 @@ def test_a_table_that_takes_a_name_takes_its_resources(shop, old):
     assert version(shop, "shop/items/1") > seen and version(shop, f"shop/{old}/1")
 
 
+@pytest.mark.matrix
 def test_a_table_that_cannot_be_protected_can_be_excluded(shop):
     shop.execute("CREATE TABLE samples (taken timestamptz PRIMARY KEY)")
     with pytest.raises(psycopg.DatabaseError, match=r"samples: .* or list the table in exclude"):
@@ -228,7 +237,7 @@ def test_a_table_that_cannot_be_protected_can_be_excluded(shop):
     assert len(changed(shop, exclude=["log", "samples"])) == 6
 
 
-@pytest.mark.matrix_except("logins-token-*", "session-sid-*")
+@pytest.mark.matrix_except("logins-token-*")
 @pytest.mark.parametrize(
     ("table", "key", "is_named_secret"),
     [
@@ -260,6 +269,7 @@ def test_the_names_of_credentials_are_those_of_every_guard(shop):
     assert shop.execute(query, [[*names, *listed["public_endings"], "api_key_id"]]).fetchone() == (names,)
 
 
+@pytest.mark.matrix
 def test_a_table_keeps_the_key_with_which_0_2_0_has_protected_it(empty):
     released = migrations("00[01]*") + migrations("002[0-5]*")
     empty.execute(released + "CREATE TABLE shares (share_token text PRIMARY KEY)")
@@ -274,6 +284,7 @@ def test_a_table_keeps_the_key_with_which_0_2_0_has_protected_it(empty):
         empty.execute("SELECT ringfence.protect_schema('shop')")
 
 
+@pytest.mark.matrix
 def test_other_keys_are_no_credentials(shop):
     shop.execute("""CREATE TABLE settings (key text PRIMARY KEY);
         CREATE TABLE tokens (token bigint PRIMARY KEY);
@@ -281,6 +292,7 @@ def test_other_keys_are_no_credentials(shop):
     assert len(changed(shop)) == 10
 
 
+@pytest.mark.matrix
 def test_people_write_to_other_tables_while_one_is_busy(shop, connect):
     slow, person = connect(), connect()
     with ThreadPoolExecutor(1) as threads:

@@ -45,6 +45,7 @@ def approved(attempt, statement):
     return attempt | {"approval": attempt | operation | statement}
 
 
+@pytest.mark.matrix
 def test_direct_read_has_a_version_unless_the_row_is_absent(agent):
     with agent.transaction():
         # Autovacuum would move the position between two snapshots.
@@ -54,7 +55,7 @@ def test_direct_read_has_a_version_unless_the_row_is_absent(agent):
         assert direct_read(agent, "product/9") == f"product/9={seen}"
 
 
-@pytest.mark.matrix_except("UPDATE*-product", "handler1-product/1")
+@pytest.mark.matrix_except("UPDATE*-product")
 @on_both_routes
 @pytest.mark.parametrize("handler", [EDIT, EDIT + CHECK + SHELVE + SALE + CHECK, DELETE + CHECK])
 def test_unchanged_version_excuses_a_conflict(agent, read, resource, handler):
@@ -62,7 +63,7 @@ def test_unchanged_version_excuses_a_conflict(agent, read, resource, handler):
     assert outcome(agent, handler, read, resource=resource) == OK
 
 
-@pytest.mark.matrix_except("part", "recreate", "layout", "epoch", "sale")
+@pytest.mark.matrix_except("part")
 @pytest.mark.parametrize(
     "change",
     [
@@ -82,7 +83,7 @@ def test_version_excuses_no_later_change(agent, person, read, change):
     assert outcome(agent, EDIT, direct_read(agent, "product/1")) == OK
 
 
-@pytest.mark.matrix_except("product")
+@pytest.mark.matrix
 @on_both_routes
 def test_change_during_the_handler_conflicts_at_the_next_check(agent, person, read, resource):
     with guarded(agent, checked(read, resource=resource)) as result:
@@ -91,6 +92,7 @@ def test_change_during_the_handler_conflicts_at_the_next_check(agent, person, re
     assert result["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_compaction_keeps_the_excuse_and_makes_none(agent, person, read):
     person.execute("SELECT ringfence.compact('product/1')")
     with agent.transaction(force_rollback=True):
@@ -100,6 +102,7 @@ def test_compaction_keeps_the_excuse_and_makes_none(agent, person, read):
     assert outcome(agent, "SELECT ringfence.compact('product/1');" + EDIT, read) == STALE
 
 
+@pytest.mark.matrix
 def test_position_decides_if_the_version_differs(agent, person):
     read = direct_read(agent, "product/1")
     person.execute(SALE)
@@ -121,6 +124,7 @@ def test_version_counts_only_with_the_position_of_its_read(agent, person):
     assert outcome(agent, EDIT, tied, tied) == OK
 
 
+@pytest.mark.matrix
 def test_versions_do_not_count_as_direct_reads_but_must_be_valid(agent):
     seen = position(agent)
     for item in (f"product/1;={seen}", f"product/1;x={seen}", f";1={seen}", f"product/1;1;1={seen}"):
@@ -128,11 +132,13 @@ def test_versions_do_not_count_as_direct_reads_but_must_be_valid(agent):
     assert outcome(agent, EDIT, *(f"offer/{n}={seen},offer/{n};1={seen}" for n in range(64))) == OK
 
 
+@pytest.mark.matrix
 def test_response_of_a_write_has_no_version(agent, read):
     with agent.transaction(force_rollback=True):
         assert ";" not in admit(agent, checked(read, resource="product/1"))["position"]
 
 
+@pytest.mark.matrix
 def test_approval_keeps_the_version_of_its_request(agent, person, read):
     def send(header, statement):
         return write(agent, approved(checked(header, resource="product/1"), statement), EDIT)["outcome"]
@@ -142,7 +148,7 @@ def test_approval_keeps_the_version_of_its_request(agent, person, read):
     assert send(direct_read(agent, "product/1"), {"read_positions": read}) == STALE
 
 
-@pytest.mark.matrix_except("None-True", "writer=*-direct")
+@pytest.mark.matrix_except("None-True")
 @pytest.mark.parametrize("check_positions", [True, "direct"])
 @pytest.mark.parametrize("header", [None, "", WRITER])
 def test_if_match_alone_is_the_read_of_the_routes_resource(agent, header, check_positions):
@@ -158,6 +164,7 @@ def test_if_match_alone_is_no_read_of_other_resources(agent, person):
     assert outcome(agent, EDIT + "INSERT INTO offers VALUES (8, 1)", **if_match(agent)) == OK
 
 
+@pytest.mark.matrix
 def test_if_match_alone_is_compared_at_every_check(agent, person):
     with transaction(agent) as early, agent.transaction(force_rollback=True):
         admit(agent, checked(**if_match(agent)))
@@ -210,7 +217,7 @@ def test_a_direct_read_must_name_each_table_that_can_have_rows_of_its_resource(a
     assert tables("other/1") == []
 
 
-@pytest.mark.matrix_except("uuid-*", "text-*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("kind", "key", "spelled"),
     [("uuid", UUID, UUID.upper()), ("integer", "7", "07"), ("text", UUID.upper(), UUID.upper())],
@@ -226,6 +233,7 @@ def test_a_read_under_another_spelling_resolves_the_conflict_of_its_row(agent, p
     assert outcome(agent, handler, seen, direct_read(agent, resource), resource=resource) == OK
 
 
+@pytest.mark.matrix
 def test_read_whose_response_names_its_resource_gets_no_version_of_a_later_change(agent, person):
     def finish(started):
         return agent.execute("SELECT * FROM ringfence.finish_read('note/01', %s)", [started]).fetchone()

@@ -39,6 +39,7 @@ def kinds(listed):
     return [(change["resource"], change["kind"]) for change in listed["changes"]]
 
 
+@pytest.mark.matrix_except("positions")
 def test_bulk_update_lists_each_resource_with_its_columns_and_versions(agent, attempt):
     before = {note: version(agent, f"note/{note}") for note in (1, 2, 3)}
     listed = written(
@@ -59,6 +60,7 @@ def test_bulk_update_lists_each_resource_with_its_columns_and_versions(agent, at
     assert listed["transaction"].startswith(position(agent).split(".")[0])
 
 
+@pytest.mark.matrix_except("versions")
 def test_cascade_and_insert_are_listed_and_a_part_is_an_edit(agent, attempt):
     handler = """DELETE FROM notes WHERE id = 1; INSERT INTO notes VALUES (4);
         DELETE FROM comments WHERE id = 21; SET CONSTRAINTS ALL IMMEDIATE"""
@@ -74,6 +76,7 @@ def test_cascade_and_insert_are_listed_and_a_part_is_an_edit(agent, attempt):
     assert "version" not in changes["shop/tag/1"]
 
 
+@pytest.mark.matrix
 def test_large_write_has_its_count_and_scopes(agent, attempt):
     full = written(agent, attempt(), edit(1) + "UPDATE tags SET name = 'x' WHERE id <= 63")
     assert len(full["changes"]) == 64 and "change_count" not in full
@@ -83,6 +86,7 @@ def test_large_write_has_its_count_and_scopes(agent, attempt):
     assert (partial["change_count"], partial["change_scopes"]) == (101, ["note/2/**", "shop/tag/**"])
 
 
+@pytest.mark.matrix
 def test_independent_and_unknown_columns_are_marked_and_ignored_ones_are_left_out(agent, attempt):
     handler = "UPDATE tags SET uses = 1, name = CASE id WHEN 2 THEN 'x' ELSE name END WHERE id <= 2"
     changes = written(agent, attempt(), handler)["changes"]
@@ -96,12 +100,14 @@ def test_independent_and_unknown_columns_are_marked_and_ignored_ones_are_left_ou
     assert change["is_incomplete"]
 
 
+@pytest.mark.matrix
 def test_changes_that_are_checked_twice_are_listed_once(agent, attempt):
     twice = "UPDATE tags SET name = name || 'x' WHERE id = 1; SELECT ringfence.check_changes();" * 2
     listed = written(agent, attempt(), twice)
     assert kinds(listed) == [("shop/tag/1", "edited")] and "change_count" not in listed
 
 
+@pytest.mark.matrix
 def test_each_commit_of_a_handler_adds_its_changes(agent, attempt):
     sent = attempt()
     agent.execute("BEGIN")
@@ -121,6 +127,7 @@ def test_each_commit_of_a_handler_adds_its_changes(agent, attempt):
     assert listed["transaction"] == first["transaction"]
 
 
+@pytest.mark.matrix
 def test_route_with_its_own_version_lists_the_protected_rows(agent):
     sent = grant_for("report/1", "note/**").attempt()
     with agent.transaction():
@@ -130,6 +137,7 @@ def test_route_with_its_own_version_lists_the_protected_rows(agent):
         value(agent, "SELECT ringfence.complete(%s, 200, '[]', '', 'succeeded', NULL, NULL)", sent)
 
 
+@pytest.mark.matrix_except("handler1-*")
 @pytest.mark.parametrize(
     ("handler", "changed"),
     [
@@ -145,6 +153,7 @@ def test_the_caller_learns_of_the_existing_resources_that_have_changed(agent, ha
     assert json.loads(result["changed"]) == changed and ["ringfence-changed", result["changed"]] in stored
 
 
+@pytest.mark.matrix
 def test_a_long_list_for_the_caller_is_cut(agent):
     agent.execute(TAGS + "; INSERT INTO tags SELECT generate_series(1000001, 1000060), 3")
     for tags in ("id < 1000", "id > 1000"):
@@ -152,6 +161,7 @@ def test_a_long_list_for_the_caller_is_cut(agent):
         assert 900 < len(result["changed"]) <= 1024 and json.loads(result["changed"])[-1] == "*"
 
 
+@pytest.mark.matrix
 def test_that_list_includes_a_nested_write(agent):
     with guarded(agent, attempt_on(agent, 1, True)) as result:
         assert write(agent, attempt_on(agent, 2, True), edit(2))["changed"] == '["note/2"]'
@@ -159,6 +169,7 @@ def test_that_list_includes_a_nested_write(agent):
     assert json.loads(result["changed"]) == ["note/1", "note/2"]
 
 
+@pytest.mark.matrix_except("UPDATE*")
 @pytest.mark.parametrize("handler", [edit(2), "DELETE FROM notes WHERE id = 2"])
 def test_an_outdated_copy_conflicts_only_as_the_routes_resource(agent, handler):
     before, writer = position(agent), f"writer={'1' * 32}"
@@ -177,6 +188,7 @@ def test_an_outdated_copy_conflicts_only_as_the_routes_resource(agent, handler):
     assert [outcome("note/1", save, outdated), outcome("note/2", save, f"old-{outdated}")] == [OK, OK]
 
 
+@pytest.mark.matrix
 def test_name_that_is_no_resource_id_is_only_counted(agent):
     agent.execute(
         "CREATE TABLE files (path text PRIMARY KEY); SELECT ringfence.protect('files', 'file/{path}')"

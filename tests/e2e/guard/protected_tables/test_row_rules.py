@@ -79,7 +79,7 @@ def test_a_rule_holds_or_denies_each_kind_of_change(inventory, agent, summary):
             assert inventory.run(approved(attempt, result), handler)["outcome"] == OK, handler
 
 
-@pytest.mark.matrix_except("summary")
+@pytest.mark.matrix
 @with_and_without_summary
 def test_a_rule_on_another_kind_of_change_holds_nothing(inventory, agent, summary):
     handlers = [handler for _, handler, _ in CHANGES]
@@ -97,7 +97,7 @@ def test_a_rule_on_another_kind_of_change_holds_nothing(inventory, agent, summar
             assert inventory.run(bulk(inventory, *rules, summary=summary), handler)["outcome"] == OK, handler
 
 
-@pytest.mark.matrix_except("new-summary", "ignored-plain")
+@pytest.mark.matrix
 @with_and_without_summary
 @pytest.mark.parametrize("handler", [CREATE, "UPDATE devices SET seen = now()"], ids=["new", "ignored"])
 def test_a_rule_on_every_action_holds_a_change_that_needs_no_lease(inventory, summary, handler):
@@ -105,6 +105,7 @@ def test_a_rule_on_every_action_holds_a_change_that_needs_no_lease(inventory, su
     assert inventory.run(inventory.approve(attempt, handler), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_rule_holds_a_new_row_without_a_parent(inventory):
     attempt, handler = bulk(inventory, hold("create")), "INSERT INTO labels VALUES (NULL, 'a')"
     assert inventory.run(inventory.approve(attempt, handler), handler)["outcome"] == OK
@@ -135,6 +136,7 @@ def test_an_exception_for_a_routes_action_includes_its_edits_but_no_deletion(inv
     assert outcome("create", "UPDATE devices SET cents = 8") == HELD
 
 
+@pytest.mark.matrix
 def test_an_earlier_exception_for_edits_frees_the_parts(inventory):
     deletions, edits = hold("delete"), hold("edit", apr=False)
     result = inventory.run(bulk(inventory, deletions, edits), REMOVE_PART)
@@ -172,6 +174,7 @@ def test_a_request_without_summary_names_its_resources_and_binds_them(inventory)
     assert inventory.run(statement, handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_large_request_has_counts_and_still_binds_each_resource(inventory, agent):
     agent.execute("INSERT INTO ports (device) SELECT 2 FROM generate_series(1, 500)")
     attempt, handler = bulk(inventory, hold("delete", scope="port/**")), "DELETE FROM ports WHERE id <> 7"
@@ -182,6 +185,7 @@ def test_a_large_request_has_counts_and_still_binds_each_resource(inventory, age
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_stale_write_reaches_no_approver(inventory, agent, person):
     position = value(agent, "SELECT ringfence.read_position()")
     person.execute("UPDATE devices SET cents = 5 WHERE id = 1")
@@ -215,6 +219,7 @@ def titles(requests):
     return [request.get("summary", {}).get("title") for request in requests]
 
 
+@pytest.mark.matrix
 def test_a_handler_asks_again_for_each_further_kind_of_held_change(inventory, agent):
     attempt = bulk(inventory, hold("edit", "delete"), hold("delete", scope="port/**"))
     ports = CHECK.join(f"DELETE FROM ports WHERE id = {row}" for row in (1, 2, 3))
@@ -245,6 +250,7 @@ def test_an_approval_of_the_own_resource_does_not_open_its_cascade(inventory):
     ]
 
 
+@pytest.mark.matrix
 def test_an_approved_edit_does_not_pass_a_later_removal_of_its_parts(inventory):
     attempt = bulk(inventory, hold("delete"), hold("edit"))
     handler = f"UPDATE devices SET cents = 9 WHERE id = 2{CHECK} {REMOVE_PART}{CHECK}"
@@ -252,6 +258,7 @@ def test_an_approved_edit_does_not_pass_a_later_removal_of_its_parts(inventory):
     assert "removing" not in first["summary"]["title"] and "removing parts" in second["summary"]["title"]
 
 
+@pytest.mark.matrix
 def test_a_write_that_would_ask_too_often_names_the_remedy(inventory, agent):
     for kind in range(9):
         agent.execute(f"CREATE TABLE t{kind} (id integer PRIMARY KEY)")
@@ -266,7 +273,7 @@ def test_a_write_that_would_ask_too_often_names_the_remedy(inventory, agent):
     assert result["outcome"] == FORBIDDEN and "`atomic`" in result["detail"]
 
 
-@pytest.mark.matrix_except("every action-transaction", "deletions-autocommit")
+@pytest.mark.matrix_except("every action-transaction")
 @pytest.mark.parametrize("check", ["", CHECK], ids=["transaction", "autocommit"])
 @pytest.mark.parametrize("actions", [(), ("delete",)], ids=["every action", "deletions"])
 def test_an_approved_route_asks_again_for_its_cascade(inventory, agent, actions, check):
@@ -283,6 +290,7 @@ def test_an_approved_route_asks_again_for_its_cascade(inventory, agent, actions,
     assert inventory.run(approved(attempt, second), handler)["outcome"] == STALE
 
 
+@pytest.mark.matrix
 def test_a_route_that_an_allowance_approves_asks_for_its_rows(inventory):
     attempt = bulk(inventory, hold("post", scope="device/1"), hold("create", "edit"), resource="device/1")
     requests = requests_until_done(inventory, attempt, f"{PRICE}{CHECK} {CREATE}{CHECK}", by_allowance=True)
@@ -303,6 +311,7 @@ def test_a_second_commit_does_not_reuse_the_approval_of_the_first(inventory, age
     assert result["outcome"] == HELD and value(agent, "SELECT count(*) FROM devices") == 4
 
 
+@pytest.mark.matrix
 def test_an_atomic_route_names_the_resources_of_all_its_commits(inventory):
     attempt = bulk(inventory, hold("edit"), atomic=True)
     result = inventory.run(attempt, LOOP)
@@ -310,6 +319,7 @@ def test_an_atomic_route_names_the_resources_of_all_its_commits(inventory):
     assert inventory.run(approved(attempt, result), LOOP)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_the_approval_of_a_route_covers_its_own_resource_and_what_it_creates(inventory):
     def run(handler, **statement):
         attempt = bulk(inventory, hold("post", scope="device/1"), hold("create", "edit"), resource="device/1")
@@ -322,6 +332,7 @@ def test_the_approval_of_a_route_covers_its_own_resource_and_what_it_creates(inv
     assert run(f"{PRICE}; {CREATE}")["outcome"] == run(other, covers=["device/2"])["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_statement_that_admission_did_not_need_is_checked_when_a_row_does(inventory):
     attempt = bulk(inventory, hold("delete"), resource="device/1")
     assert inventory.run(approved(attempt, {}, fingerprint="other"), DELETE)["outcome"] == MISMATCH
@@ -343,6 +354,7 @@ def test_an_external_effect_is_judged_before_it_begins(inventory, agent):
     assert admission(approved(attempt, result))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_route_with_summary_needs_a_statement_that_names_a_deletion(inventory):
     attempt = bulk(inventory, hold("delete"), summary=True)
     for request in [{"covers": ["device/1"]}, {"covers": ["device/2"], "further_actions": ["delete"]}]:
@@ -352,6 +364,7 @@ def test_a_route_with_summary_needs_a_statement_that_names_a_deletion(inventory)
     assert inventory.run(approved(attempt, request), DELETE)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_the_deletions_of_an_earlier_grant_still_apply(inventory):
     attempt = bulk(inventory, summary=True)
     del attempt["grant"]["judges_rows"]

@@ -40,6 +40,7 @@ def resent(agent, old, *items, **fields):
     return checked(header, resource="product/1") | fields
 
 
+@pytest.mark.matrix_except("other_column", "same_column")
 @pytest.mark.parametrize(
     ("change", "handler", "expected"),
     [
@@ -67,6 +68,7 @@ def test_only_a_change_of_the_same_column_conflicts(agent, person, old, change, 
     assert (result["outcome"], "same_body" in result) == (expected, expected == STALE)
 
 
+@pytest.mark.matrix
 def test_rejection_lists_the_changes_since_the_old_read_and_advises_no_read(agent, person, old):
     person.execute(RETITLE)
     result = write(agent, resent(agent, old), SAVE)
@@ -86,6 +88,7 @@ def test_write_that_only_updates_its_own_row_is_checked(agent, person):
         assert result["outcome"] == expected
 
 
+@pytest.mark.matrix
 def test_early_check_stops_the_handler(agent, person, old):
     person.execute(RETITLE)
     with guarded(agent, resent(agent, old)) as result:
@@ -95,6 +98,7 @@ def test_early_check_stops_the_handler(agent, person, old):
     assert result["same_body"]
 
 
+@pytest.mark.matrix
 def test_conflict_does_not_reach_an_approver(agent, person, old):
     person.execute(RETITLE)
     attempt = resent(agent, old, summary=True)
@@ -103,6 +107,7 @@ def test_conflict_does_not_reach_an_approver(agent, person, old):
     assert write(agent, attempt, CLOSE)["outcome"] == "approval_required"
 
 
+@pytest.mark.matrix
 def test_sum_stands_only_for_the_columns_that_changed_after_the_old_read(agent, person):
     person.execute(update("state = 'new'") + TAG)
     old = position(agent)
@@ -113,6 +118,7 @@ def test_sum_stands_only_for_the_columns_that_changed_after_the_old_read(agent, 
     assert write(agent, resent(agent, old), CLOSE)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_sum_keeps_a_change_that_committed_after_a_newer_one(agent, person, connect):
     agent.execute(TAG)
     with person.transaction():
@@ -124,6 +130,7 @@ def test_sum_keeps_a_change_that_committed_after_a_newer_one(agent, person, conn
     assert write(agent, resent(agent, old), "UPDATE tags SET name = NULL WHERE id = 1")["same_body"]
 
 
+@pytest.mark.matrix
 def test_record_of_a_whole_table_has_its_columns(agent, person):
     person.execute("INSERT INTO tickets SELECT generate_series(3, 1100)")
     old = position(agent)
@@ -132,12 +139,14 @@ def test_record_of_a_whole_table_has_its_columns(agent, person):
     assert write(agent, resent(agent, old), CLOSE)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_own_change_counts_only_for_an_outdated_copy(agent, old):
     assert write(agent, resent(agent, old), RETITLE)["outcome"] == OK
     assert write(agent, resent(agent, old, f"product/1;0={old}"), SAVE)["same_body"]
     assert write(agent, resent(agent, old), SAVE)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_position_of_another_epoch_conflicts(agent, old):
     foreign = "0" * 20 + old[20:]
     assert write(agent, resent(agent, old, f"product/1;body={foreign}"), CLOSE)["same_body"]

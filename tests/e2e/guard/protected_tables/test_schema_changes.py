@@ -23,6 +23,7 @@ LEFTOVERS = """SELECT (SELECT count(*) FROM pg_trigger WHERE tgname ~ '^ringfenc
     + (SELECT count(*) FROM ringfence.changes) + (SELECT count(*) FROM ringfence.protected_tables)"""
 
 
+@pytest.mark.matrix_except("ADD*")
 @pytest.mark.parametrize(
     "migration",
     [
@@ -38,6 +39,7 @@ def test_other_columns_can_change(agent, migration):
     assert write(agent, request(seen))["version"] == seen + 1
 
 
+@pytest.mark.matrix_except("*DISABLE TRIGGER*")
 @pytest.mark.parametrize(
     ("migration", "table", "key"),
     [
@@ -74,6 +76,7 @@ def test_wider_key_rejects_no_open_session(person):
     assert version(person) > seen
 
 
+@pytest.mark.matrix_except("INSERT*", "*DETACH*")
 @pytest.mark.parametrize(
     "change",
     [
@@ -99,6 +102,7 @@ def test_partitions_rewrites_and_disabled_triggers_hide_no_change(agent, change)
     assert write(agent, request(version(agent)))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_dump_keeps_the_checks_and_outdates_earlier_reads(agent, postgres, dsn):
     seen = write(agent, request(version(agent)))["version"]
     with owned_database(postgres) as copy, psycopg.connect(copy, autocommit=True) as restored:
@@ -120,6 +124,7 @@ def test_pooled_connection_keeps_no_grant(connect, dsn):
         assert value(pooled, "SHOW lock_timeout") == "0"
 
 
+@pytest.mark.matrix
 def test_upgrade_outdates_only_the_reads_of_a_changed_layout(empty):
     released = migrations("00[01]*") + migrations("002[0-4]*")
     empty.execute(TABLES + released)
@@ -142,6 +147,7 @@ def test_unprotect_removes_everything(agent):
     assert value(agent, LEFTOVERS) == 0
 
 
+@pytest.mark.matrix
 def test_bad_arguments_get_advice(agent):
     agent.execute(PARTITIONS + "CREATE VIEW recent AS TABLE notes")
     for call, advice in {

@@ -42,6 +42,7 @@ def outcome(agent, attempt):
     return write(agent, attempt)["outcome"]
 
 
+@pytest.mark.matrix_except("UPDATE products*")
 @pytest.mark.parametrize("change", [PRICE, SHELVE, "DELETE FROM products WHERE id = 1"])
 def test_change_conflicts_until_a_direct_read_or_a_new_run(agent, person, seen, change):
     assert outcome(agent, note_write(seen, shared="product/2")) == OK
@@ -58,17 +59,20 @@ def test_change_conflicts_until_a_direct_read_or_a_new_run(agent, person, seen, 
     assert outcome(agent, note_write(position(agent))) == OK
 
 
+@pytest.mark.matrix
 def test_creation_of_a_row_that_was_absent_conflicts(agent, person, seen):
     person.execute("INSERT INTO products VALUES (9)")
     assert outcome(agent, note_write(seen, shared="product/9")) == STALE
 
 
+@pytest.mark.matrix
 def test_subtree_and_other_resources_do_not_conflict(agent, person, seen):
     person.execute(PRICE)
     for shared in ("product/**", "product/1/**", "product/2", "product/x", "config/1"):
         assert outcome(agent, note_write(seen, "writer=" + "a" * 32, shared=shared)) == OK, shared
 
 
+@pytest.mark.matrix
 def test_compact_grant_is_checked(agent, person, seen):
     assert outcome(agent, note_write(seen)) == OK
     seen = position(agent)
@@ -82,12 +86,14 @@ def test_compact_grant_is_checked(agent, person, seen):
     assert outcome(agent, attempt) == STALE
 
 
+@pytest.mark.matrix
 def test_independent_column_conflicts_unless_it_is_disregarded(agent, person, seen):
     person.execute(SALE)
     assert outcome(agent, note_write(seen)) == STALE
     assert outcome(agent, note_write(seen, disregards_independent=True)) == OK
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("checks_early", [False, True])
 def test_change_during_the_handler_conflicts(agent, person, seen, checks_early):
     with guarded(agent, note_write(seen)) as result:
@@ -99,6 +105,7 @@ def test_change_during_the_handler_conflicts(agent, person, seen, checks_early):
     assert (result["outcome"], result["resources"]) == (STALE, ["product/1"])
 
 
+@pytest.mark.matrix
 def test_plain_update_is_checked_before_and_after_its_handler(agent, person):
     def item_write(positions, handle):
         with transaction(agent) as result:
@@ -112,6 +119,7 @@ def test_plain_update_is_checked_before_and_after_its_handler(agent, person):
     assert item_write(position(agent), lambda: agent.execute(UPDATE)) == OK
 
 
+@pytest.mark.matrix
 def test_write_yields_to_an_uncommitted_change(agent, person, seen):
     with person.transaction(force_rollback=True):
         person.execute(PRICE)
@@ -119,6 +127,7 @@ def test_write_yields_to_an_uncommitted_change(agent, person, seen):
     assert outcome(agent, note_write(seen)) == OK
 
 
+@pytest.mark.matrix_except("protected")
 @pytest.mark.parametrize("is_protected", [True, False], ids=["protected", "own version column"])
 def test_rows_stay_locked_until_the_commit_but_not_against_other_readers(agent, person, seen, is_protected):
     attempt = note_write(seen, compare=is_protected, check_positions=is_protected)
@@ -150,6 +159,7 @@ def test_approval_from_before_the_change_does_not_count(agent, person, seen):
     assert outcome(agent, attempt | {"approval": {"read_positions": attempt["positions"]}}) == OK
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("checks_positions", [True, False])
 def test_version_cannot_stand_in_for_a_position(agent, seen, checks_positions):
     def versioned(*items, **fields):
@@ -161,6 +171,7 @@ def test_version_cannot_stand_in_for_a_position(agent, seen, checks_positions):
     assert outcome(agent, versioned(shared="config/1")) == OK
 
 
+@pytest.mark.matrix
 def test_service_needs_no_privilege_on_the_table_that_it_locks(agent, superuser, seen):
     superuser.execute("""
         BEGIN; CREATE ROLE note_writer; GRANT USAGE ON SCHEMA ringfence TO note_writer;

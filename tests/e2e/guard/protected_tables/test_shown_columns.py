@@ -17,6 +17,7 @@ SHOWN = "SELECT show FROM ringfence.installed_recorders() WHERE relation = 'devi
 CENTS = [{"name": "cents", "old": "100", "new": "9"}]
 
 
+@pytest.mark.matrix
 def test_an_upgrade_keeps_versions_and_privileges_and_shows_no_value(empty, superuser):
     role = f"service_{uuid.uuid4().hex}"
     superuser.execute(f"CREATE ROLE {role} LOGIN")
@@ -35,6 +36,7 @@ def test_an_upgrade_keeps_versions_and_privileges_and_shows_no_value(empty, supe
         assert inventory.run(inventory.approve(inventory.attempt("port/**"), DELETE), DELETE)["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_dump_without_data_keeps_the_shown_columns_and_gets_its_own_key(empty, postgres):
     migrate(empty)
     Inventory(empty)
@@ -49,6 +51,7 @@ def test_a_dump_without_data_keeps_the_shown_columns_and_gets_its_own_key(empty,
         assert value(restored, secret) != value(empty, secret)
 
 
+@pytest.mark.matrix
 def test_a_refresh_keeps_any_column_names_and_open_approvals(agent):
     inventory, names = Inventory(agent), ['it\'s \\ "a", b', "cents"]
     agent.execute('ALTER TABLE devices ADD "it\'s \\ ""a"", b" boolean DEFAULT true')
@@ -61,6 +64,7 @@ def test_a_refresh_keeps_any_column_names_and_open_approvals(agent):
     assert inventory.run(attempt, PRICE)["outcome"] == OK
 
 
+@pytest.mark.matrix_except("RENAME*")
 @pytest.mark.parametrize("change", ["DROP name", "RENAME name TO label"])
 def test_a_column_that_has_lost_its_name_is_no_longer_shown(agent, person, change):
     inventory = Inventory(agent)
@@ -84,6 +88,7 @@ def test_invalid_shown_columns_get_advice(agent, arguments, message):
         agent.execute(f"SELECT ringfence.protect('notes', 'note/{{id}}', {arguments})")
 
 
+@pytest.mark.matrix
 def test_a_person_leaves_no_notes(agent, person):
     inventory = Inventory(agent)
     with person.transaction(force_rollback=True):

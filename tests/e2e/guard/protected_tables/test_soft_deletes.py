@@ -47,7 +47,7 @@ def positions(agent):
     return {"check_positions": True, "positions": value(agent, "SELECT ringfence.read_position()")}
 
 
-@pytest.mark.matrix_except("plain")
+@pytest.mark.matrix
 @with_and_without_summary
 def test_rules_see_the_net_effect(inventory, agent, summary):
     def is_denied(handler, action):
@@ -61,6 +61,7 @@ def test_rules_see_the_net_effect(inventory, agent, summary):
         assert {it for it in ("create", "edit", "delete") if is_denied(handler, it)} == actions, handler
 
 
+@pytest.mark.matrix_except("at the end")
 @pytest.mark.parametrize("end", ["", CHECK], ids=["at the end", "at a commit"])
 def test_the_fast_path_does_not_skip_a_soft_delete(inventory, agent, end):
     def run(handler):
@@ -77,6 +78,7 @@ def test_the_fast_path_does_not_skip_a_soft_delete(inventory, agent, end):
     assert notices == ["t"]
 
 
+@pytest.mark.matrix_except("plain")
 @with_and_without_summary
 def test_an_approver_sees_a_deletion(inventory, summary):
     attempt = bulk(inventory, hold("delete"), summary=summary)
@@ -99,6 +101,7 @@ def test_a_renamed_column_stops_only_agents(inventory, agent, person):
         inventory.run(bulk(inventory), "UPDATE devices SET removed_at = now()")
 
 
+@pytest.mark.matrix
 def test_a_column_that_cannot_show_a_deletion_is_rejected(inventory, agent):
     agent.execute("ALTER TABLE devices ADD until timestamp NOT NULL DEFAULT 'infinity'")
     for arguments, problem in [
@@ -111,6 +114,7 @@ def test_a_column_that_cannot_show_a_deletion_is_rejected(inventory, agent):
             agent.execute(f"SELECT ringfence.protect('devices', 'device/{{id}}', {arguments})")
 
 
+@pytest.mark.matrix
 def test_protect_schema_names_the_column_and_a_refresh_keeps_it(agent):
     agent.execute("CREATE SCHEMA shop; CREATE TABLE shop.orders (id integer PRIMARY KEY, gone boolean)")
     protect = "SELECT is_changed FROM ringfence.protect_schema('shop', schema => 'shop', soft_delete => '%s')"

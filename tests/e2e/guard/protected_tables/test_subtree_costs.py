@@ -12,6 +12,7 @@ MARKS = """INSERT INTO ringfence.marks (cluster, tenant, scope, exclusive)
     ON CONFLICT DO NOTHING"""
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("scope", "mode", "prefix", "fence"),
     [
@@ -33,6 +34,7 @@ def test_rows_read_do_not_grow_with_the_marks(agent, scope, mode, prefix, fence)
     assert rows[1] < rows[0] + 10
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("has_written", [False, True])
 def test_one_newer_mark_is_found_among_many(agent, has_written):
     grant = Grant("cluster", 5, {"shop/a/**": "x"})

@@ -51,6 +51,7 @@ def test_a_cascade_lists_its_rows(inventory):
     assert "unprotected_tables" not in summary
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("children", [60, 600])
 def test_a_parent_that_is_deleted_after_its_children_is_named(inventory, children):
     inventory.database.execute(f"INSERT INTO ports (device) SELECT 1 FROM generate_series(49, {children})")
@@ -58,6 +59,7 @@ def test_a_parent_that_is_deleted_after_its_children_is_named(inventory, childre
     assert summary["title"] == f"Delete device core-1 and {children} ports"
 
 
+@pytest.mark.matrix
 def test_a_bulk_write_leads_with_the_rows_of_its_collection(inventory):
     handler = "DELETE FROM ports WHERE id = 1; DELETE FROM devices WHERE id > 1"
     summary = inventory.summary(handler, resource="device")
@@ -74,6 +76,7 @@ def test_a_cascade_into_an_unprotected_table_is_named(inventory):
     assert summary["unprotected_tables"] == ["public.logs", "public.ports"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("handler", "tables"),
     [
@@ -86,11 +89,13 @@ def test_only_a_table_that_may_change_is_named(inventory, handler, tables):
     assert inventory.summary(f"{PRICE}; {handler}").get("unprotected_tables") == tables
 
 
+@pytest.mark.matrix
 def test_a_table_whose_trigger_is_disabled_counts_as_unprotected(inventory):
     inventory.database.execute("ALTER TABLE ports DISABLE TRIGGER ringfence_record")
     assert inventory.summary(DELETE)["unprotected_tables"] == ["public.ports"]
 
 
+@pytest.mark.matrix
 def test_set_null_is_an_update(inventory):
     inventory.database.execute("""
         CREATE TABLE cables (id integer PRIMARY KEY, port integer REFERENCES ports ON DELETE SET NULL);
@@ -102,6 +107,7 @@ def test_set_null_is_an_update(inventory):
     assert cable["columns"] == [{"name": "port", "old": "1", "new": None}]
 
 
+@pytest.mark.matrix
 def test_each_row_has_its_net_effect(inventory):
     summary = inventory.summary(f"""
         {PRICE}; UPDATE devices SET seen = now(); UPDATE devices SET cents = 8, name = 'a' WHERE id = 1;
@@ -118,6 +124,7 @@ def test_each_row_has_its_net_effect(inventory):
     ]
 
 
+@pytest.mark.matrix
 def test_a_trigger_that_changes_a_new_row_before_it_is_noted(inventory):
     inventory.database.execute("""
         CREATE FUNCTION rename() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -127,6 +134,7 @@ def test_a_trigger_that_changes_a_new_row_before_it_is_noted(inventory):
     assert (summary["title"], counts(summary)) == ("Create port ETH", {"ports": (1, 0, 0)})
 
 
+@pytest.mark.matrix
 def test_equal_rows_without_a_primary_key_are_told_apart(inventory):
     inventory.database.execute("""CREATE TABLE tags (device integer, tag json);
         INSERT INTO tags VALUES (1, '1'), (1, '1'); SELECT ringfence.protect('tags', 'device/{device}')""")
@@ -135,6 +143,7 @@ def test_equal_rows_without_a_primary_key_are_told_apart(inventory):
     assert [row["columns"] for row in summary["rows"]] == [[{"name": "tag"}]] * 2
 
 
+@pytest.mark.matrix
 def test_partitions_count_as_their_table(inventory):
     inventory.database.execute("""
         CREATE TABLE events (device integer, kind integer, label text) PARTITION BY LIST (kind);
@@ -151,6 +160,7 @@ def test_partitions_count_as_their_table(inventory):
     assert counts(inventory.summary("UPDATE events SET kind = 2")) == {"events": (1, 0, 1)}
 
 
+@pytest.mark.matrix
 def test_beyond_50_rows_or_16_kib_there_are_only_counts(inventory):
     assert len(inventory.summary(f"{DELETE} OR id = 2")["rows"]) == 50
     summary = inventory.summary("DELETE FROM devices")
@@ -173,7 +183,7 @@ def test_any_text_is_cut_and_sealed_as_the_cluster_hashes_it(inventory):
     assert inventory.run(approved(attempt, result), DELETE)["outcome"] == OK
 
 
-@pytest.mark.matrix_except("address-*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("noun", "titles"),
     [
@@ -196,7 +206,7 @@ def test_a_plural_in_us_stays_as_it_is(agent):
     assert value(agent, counted) == ["2 skus", "2 statuses"]
 
 
-@pytest.mark.matrix_except("delete-*", "patch-*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("action", "handler", "title"),
     [
@@ -211,6 +221,7 @@ def test_a_title_leads_with_an_action_that_its_rows_would_hide(inventory, action
     assert inventory.run(inventory.attempt("device/**", action=action), handler)["summary"]["title"] == title
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("rows", "columns"), [(51, "cents, name"), (501, "cents, name and possibly other columns")]
 )
@@ -220,12 +231,14 @@ def test_a_title_names_the_columns_of_rows_that_are_not_listed(inventory, rows, 
     assert summary["title"] == f"Update {rows} devices ({columns})"
 
 
+@pytest.mark.matrix
 def test_a_write_without_protected_rows_says_so(inventory):
     summary = inventory.summary("INSERT INTO audit VALUES ('a')")
     assert summary["title"] == "Change no protected row, but possibly rows in 1 unprotected table"
     assert (summary["tables"], summary["rows"]) == ([], [])
 
 
+@pytest.mark.matrix
 def test_deferred_triggers_and_constraints_run_before_the_summary(inventory):
     inventory.database.execute("""
         CREATE FUNCTION log() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -246,6 +259,7 @@ def test_deferred_triggers_and_constraints_run_before_the_summary(inventory):
     assert inventory.run(approved(attempt, result), PRICE)["outcome"] == OK
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [100, pytest.param(10_000, marks=pytest.mark.long)])
 def test_a_bulk_write_reads_entries_in_proportion_to_its_rows(inventory, size):
     entries_so_far = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class

@@ -170,6 +170,7 @@ def test_an_insertion_beside_an_undone_update_finishes(run, agent):
     )
 
 
+@pytest.mark.matrix
 def test_an_undone_update_does_not_hide_that_of_a_row_from_during_the_handler(run, agent, person):
     with guarded(agent, request(version(agent), check_tables=True)) as result:
         agent.execute(UNDONE)
@@ -178,6 +179,7 @@ def test_an_undone_update_does_not_hide_that_of_a_row_from_during_the_handler(ru
     assert result["outcome"] == "action_not_permitted"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("change", ["UPDATE stock SET n = 0 WHERE id = 3", "DELETE FROM stock WHERE id = 3"])
 @pytest.mark.parametrize("is_open_before", [False, True])
 def test_a_lock_on_an_older_row_does_not_hide_the_change_of_a_new_one(
@@ -206,6 +208,7 @@ def test_a_plain_update_is_rejected_without_a_scan(run, agent):
         assert value(agent, scans) == before
 
 
+@pytest.mark.matrix
 def test_excluding_a_table_also_excludes_its_children(run, agent):
     agent.execute("CREATE TABLE spare () INHERITS (stock); INSERT INTO spare VALUES (7, 7)")
     handlers = ["UPDATE spare SET n = 0", "TRUNCATE spare"]

@@ -39,6 +39,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.matrix_except("edit", "child", "replica role")
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 def test_change_by_a_person_makes_the_version_stale(agent, person, superuser, change):
     seen = write(agent, request(version(agent)))["version"]
@@ -73,6 +74,7 @@ def test_write_advances_by_one_and_replays_its_version(agent):
     assert dict(headers) == {"link": "a", "etag": f'"{seen + 1}"', "ringfence-version": str(seen + 1)}
 
 
+@pytest.mark.matrix
 def test_replay_of_a_create_names_the_new_resource(agent):
     attempt, conclude = (
         request(None, "notes"),
@@ -105,6 +107,7 @@ def test_versions_settle_the_conflicts_of_optimistic_holders_of_a_collection(age
     assert write(agent, request(seen + 2, grant=newer))["outcome"] == "stale_fence"
 
 
+@pytest.mark.matrix_except("None")
 @pytest.mark.parametrize("admission", [None, admit, judge])
 def test_rolled_back_write_blocks_only_its_key_until_it_is_resolved(agent, admission):
     attempt, successor = request(version(agent)), Grant("cluster", 2, {"note/1": "x"})
@@ -124,6 +127,7 @@ def test_rolled_back_write_blocks_only_its_key_until_it_is_resolved(agent, admis
     assert not value(agent, record, attempt) and judge(agent, retry) == "done"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("resource", ["note/1", "note/2"])
 def test_rolled_back_write_neither_blocks_a_row_nor_hides_an_effect_on_it(agent, resource):
     def change_first_note():
@@ -155,6 +159,7 @@ def test_transaction_that_began_first_and_commits_last_counts(agent, person):
     assert write(agent, request(seen))["outcome"] == "stale_version"
 
 
+@pytest.mark.matrix_except("fields0-*")
 @pytest.mark.parametrize(
     ("fields", "outcome"), [({}, "stale_version"), ({"expected_versions": None}, "busy")]
 )
@@ -166,6 +171,7 @@ def test_commit_during_the_handler_is_not_overwritten(agent, person, fields, out
     assert (result["outcome"], rows(person)) == (outcome, before)
 
 
+@pytest.mark.matrix
 def test_returned_version_omits_a_change_just_before_the_commit(agent, person):
     with agent.transaction():
         returned = write(agent, request(version(agent)))["version"]
@@ -173,6 +179,7 @@ def test_returned_version_omits_a_change_just_before_the_commit(agent, person):
     assert returned < version(agent)
 
 
+@pytest.mark.matrix
 def test_agents_that_change_different_rows_take_turns(agent, connect):
     other, grant, seen = connect(), grant_for("note/1"), version(agent)
     observe(agent, grant)
@@ -183,6 +190,7 @@ def test_agents_that_change_different_rows_take_turns(agent, connect):
     assert result["outcome"] == "busy"
 
 
+@pytest.mark.matrix
 def test_route_with_its_own_version_column_is_not_compared(agent):
     seen = version(agent)
     result = write(agent, request(7, compare=False))
@@ -198,6 +206,7 @@ def test_reseed_skips_the_lost_versions(agent):
     assert version(agent) > lost + 2**29
 
 
+@pytest.mark.matrix_except("*-stale_version-1", "-UPDATE*")
 @pytest.mark.parametrize(
     ("change", "handler", "outcome", "step"),
     [("", edit(1), OK, 1), (edit(1), "", OK, 0), (edit(1), edit(1), "stale_version", 1)],
@@ -224,6 +233,7 @@ def test_a_compensation_is_rejected_but_its_change_passes_under_a_new_key(agent)
     assert write(agent, request(seen, key="order-7.1.undo"))["outcome"] == OK
 
 
+@pytest.mark.matrix
 def test_a_stored_compensation_is_replayed_after_the_upgrade(empty):
     empty.execute(migrations("00[01]*") + migrations("002[0-4]*"))
     empty.execute(TABLES + "SET CONSTRAINTS ALL IMMEDIATE;" + PROTECT)

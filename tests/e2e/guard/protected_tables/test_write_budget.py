@@ -55,6 +55,7 @@ def test_the_common_write_stays_within_its_budget(database):
     assert 0 < calls <= MAX_CALLS and 0 < scans <= MAX_SCANS
 
 
+@pytest.mark.matrix
 def test_further_reads_stay_within_their_budget(database, empty):
     empty.execute("""CREATE TABLE customers (id integer PRIMARY KEY);
         INSERT INTO customers SELECT generate_series(1, 8);
@@ -66,6 +67,7 @@ def test_further_reads_stay_within_their_budget(database, empty):
         assert 0 < one - none <= first and 0 < eight - one <= 7 * each
 
 
+@pytest.mark.matrix
 def test_the_common_write_reads_nothing_about_other_tables(database, empty):
     rows_read = ROWS_READ.format(value(database, GROWING))
     before = cost_of_write(database, rows_read)

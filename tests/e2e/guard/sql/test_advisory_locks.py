@@ -10,6 +10,7 @@ from .support import value
 RETAIN = "SELECT ringfence.retain_advisory_locks()"
 
 
+@pytest.mark.matrix_except("7-", "-7, -8-_shared")
 @pytest.mark.parametrize("mode", ["", "_shared"])
 @pytest.mark.parametrize("key", ["7", "-7", str(2**63 - 1), str(2**32 - 1), "7, 8", "-7, -8"])
 def test_unlocked_lock_lasts_until_the_commit_in_its_mode(connect, key, mode):

@@ -3,6 +3,8 @@
 from contextlib import closing
 from urllib.parse import urlsplit
 
+import pytest
+
 from harness import Api, Proxy
 
 from .support import COMMAND, CREATE, PREVIEW, error_of, set_rules
@@ -40,6 +42,7 @@ def test_python_example_catches_up_after_a_lost_connection(cluster, start_releas
     assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
 
 
+@pytest.mark.matrix_except("rust")
 def test_statement_of_a_sibling_run_is_rejected(cluster, releases, name):
     resource, orchestrator = f"release/{name}", cluster.role("orchestrator")
     releases.put(name, cluster.run().acquire(resource, "optimistic")["grant"], CREATE).raise_for_status()
@@ -55,6 +58,7 @@ def test_statement_of_a_sibling_run_is_rejected(cluster, releases, name):
         assert error_of(releases.put(name, grants[holder.token], headers)) == expected
 
 
+@pytest.mark.matrix_except("rust")
 def test_wide_lease_needs_approval_only_for_the_gated_resource(cluster, releases, run, name):
     eu, us = f"{name}-eu", f"{name}-us"
     gated = (f"release/{eu}", f"release/{us}/canary/**")

@@ -56,6 +56,7 @@ def test_https_target_needs_a_trusted_certificate(collide, target, binaries, tmp
             assert "safe" not in verdicts.values()
 
 
+@pytest.mark.matrix
 def test_example_is_safe_even_if_a_policy_requires_lease_limits(collide, target, cluster, cleanup):
     set_rules(cluster, {"scope": "release/**", "require": ["max_hold_ms", "stall_ms"]})
     cleanup.callback(set_rules, cluster)

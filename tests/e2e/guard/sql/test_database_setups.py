@@ -5,8 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from harness.selection import in_ci
-
 from .examples import LANGUAGES
 from .proxies import pgbouncer
 from .support import CREATE, PREVIEW, attempt_for, error_of, judge, migrations
@@ -27,7 +25,8 @@ def write_three_times(releases, run, name):
 
 
 # The guards share their migrations.
-@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("language", LANGUAGES)
 def test_migration_with_all_tables_published(postgres, dsn, start_releases, language, run, name):
     postgres.sql(dsn, "CREATE PUBLICATION everything FOR ALL TABLES")
     write_three_times(start_releases(language, dsn), run, name)
@@ -49,7 +48,7 @@ def test_migration_marks_an_unfinished_write_as_unknown(postgres, dsn, start_rel
     assert error_of(response) == (409, "outcome_unknown")
 
 
-@pytest.mark.matrix_except("45s-*", "0-*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(("configured", "effective"), [("250ms", "250ms"), ("45s", "45s"), ("0", "1s")])
 def test_lock_timeout_is_only_a_default(postgres, dsn, start_releases, run, name, configured, effective):
     releases = start_releases("rust", f"{dsn} options='-c lock_timeout={configured}'")
@@ -59,7 +58,8 @@ def test_lock_timeout_is_only_a_default(postgres, dsn, start_releases, run, name
 
 
 # The conformance suite runs the Python guard behind a pooler.
-@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("language", LANGUAGES)
 def test_three_services_share_a_transaction_pool(cluster, dsn, start_releases, language, run, name, cleanup):
     pooled = cleanup.enter_context(pgbouncer(dsn))
     services = [start_releases(language, pooled, follow=cluster.urls[0]) for _ in range(3)]
@@ -84,6 +84,7 @@ def add_fence_holders(postgres, dsn, first, last, lease="lse_1", tenant="default
     postgres.sql(dsn, f"INSERT INTO ringfence.fence_holders SELECT {values}")
 
 
+@pytest.mark.matrix
 def test_only_the_newest_fence_holders_are_kept(postgres, dsn):
     def kept():
         query = "SELECT tenant, min(fence), count(*) FROM ringfence.fence_holders GROUP BY 1 ORDER BY 1"

@@ -14,6 +14,7 @@ def grant(connect, name):
     return repeated(connect(), Grant(name, 5, {"a/**": "x"}))
 
 
+@pytest.mark.matrix_except("key-by_enter-*", "business_key-by_enter-True")
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize("copy", [by_enter, by_judge])
 @pytest.mark.parametrize("shared", ["key", "business_key"])

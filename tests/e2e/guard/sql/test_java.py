@@ -162,6 +162,7 @@ def test_withdrawn_approval_is_rejected(releases, cluster, run, name):
     assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
 
 
+@pytest.mark.matrix
 def test_service_catches_up_at_its_start_and_after_a_lost_connection(start, cluster, run, name, cleanup):
     proxy = cleanup.enter_context(closing(Proxy(urlsplit(cluster.urls[0]).port)))
 
@@ -183,6 +184,7 @@ def test_service_catches_up_at_its_start_and_after_a_lost_connection(start, clus
     assert service.eventual_error(name, latest, CURRENT) == (409, "stale_fence")
 
 
+@pytest.mark.matrix
 def test_service_recovers_from_an_outage_and_a_failover(start, postgres, dsn, run, name):
     service, grant = start(), run.acquire(f"release/{name}")["grant"]
     assert service.put(name, grant, CREATE).headers["etag"] == '"1"'

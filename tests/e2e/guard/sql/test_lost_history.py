@@ -55,6 +55,7 @@ def test_reseed_rejects_every_earlier_grant_of_its_cluster(database):
         repeated(database, grant)
 
 
+@pytest.mark.matrix
 def test_reseed_reports_uncovered_resources_and_widens_scopes_that_cover_none(database):
     for grant in (NOTE, ORDER):
         repeated(database, grant)
@@ -81,12 +82,14 @@ def test_versions_continue_above_those_that_may_be_lost(database):
     assert verdict_of(database, RESEEDER)["version_floor"] == floor
 
 
+@pytest.mark.matrix
 def test_four_hundred_reseeds_fit_32_bits_and_their_steps_vary(database):
     floors = [reseed(database)["version_floor"] for _ in range(400)]
     steps = {after - before for before, after in zip([0, *floors], floors, strict=False)}
     assert STEP <= min(steps) < max(steps) < 5 * STEP and floors[-1] < 2**31
 
 
+@pytest.mark.matrix
 def test_rejection_after_a_failover_has_the_time_until_a_renewed_grant_passes(database):
     fail_over(database)
     verdict = value(database, "SELECT ringfence.judge(%s)", NOTE.attempt())
@@ -116,6 +119,7 @@ def test_failover_requires_a_renewed_grant_and_keeps_replays(database):
     assert STEP < version == next_version(database)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("call", [observe, announce])
 def test_failover_is_recorded_without_a_write(database, call):
     fail_over(database)
@@ -146,6 +150,7 @@ def test_restored_dump_is_noticed(postgres, dsn, database):
     assert by_judge(database, renewed(NOTE))
 
 
+@pytest.mark.matrix
 def test_upgrade_keeps_marks_and_needs_no_new_privileges_or_replica_identity(dsn, name):
     role = f"service_{name}"
     with psycopg.connect(dsn, autocommit=True) as database:
@@ -164,6 +169,7 @@ def test_upgrade_keeps_marks_and_needs_no_new_privileges_or_replica_identity(dsn
         repeated(database, renewed(RESEEDER))
 
 
+@pytest.mark.matrix
 def test_no_plan_needs_a_disabled_scan(database):
     """Such a plan has an enormous cost, for which PostgreSQL would run its JIT compiler on every write."""
     plans = []

@@ -6,7 +6,7 @@ import uuid
 import pytest
 
 from harness.api import HTTP
-from harness.selection import first_in_ci, in_ci
+from harness.selection import first_in_ci
 
 from .examples import LANGUAGES
 from .proxies import nginx
@@ -25,7 +25,7 @@ def acquire(run, scopes, headers):
     return HTTP.post(f"{run.urls[0]}/v1/leases", headers=headers, json=body).raise_for_status()
 
 
-@pytest.mark.matrix_except("rust")
+@pytest.mark.matrix
 def test_weak_etag_error_names_the_header_that_works(releases, run, name):
     grant = run.acquire(f"release/{name}")["grant"]
     with nginx(f"gzip on; gzip_types application/json; location / {{ proxy_pass {releases.url}; }}") as url:
@@ -41,6 +41,7 @@ def test_weak_etag_error_names_the_header_that_works(releases, run, name):
         assert "Ringfence-If-Version" not in proxied.put(name, grant, {"If-Match": '"1"'}).json()["detail"]
 
 
+@pytest.mark.matrix_except("rust")
 def test_compact_grant_for_100_files_passes_the_default_header_limit(cluster, releases, run, name):
     scopes = [*FILES, f"release/{name}"]
     plain, compact = acquire(cluster.run(), scopes, {}), acquire(run, scopes, COMPACT)
@@ -56,6 +57,7 @@ def test_compact_grant_for_100_files_passes_the_default_header_limit(cluster, re
     assert (WARNING in plain.headers, WARNING in compact.headers) == (True, False)
 
 
+@pytest.mark.matrix_except("rust")
 def test_rejected_write_with_a_compact_grant_fences_off_older_holders(releases, run, name):
     older = run.acquire(f"release/{name}")
     run.call("DELETE", f"/v1/leases/{older['id']}")
@@ -92,7 +94,8 @@ def test_cli_reaches_a_node_under_a_path_prefix(binaries, prefixed_url, run, nam
     assert 0 < int(result.stdout) < run.acquire(f"job/{name}")["fence"]
 
 
-@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("language", LANGUAGES)
 def test_target_follows_the_stream_under_a_path_prefix(
     cluster, start_releases, language, dsn, prefixed_url, run, name
 ):

@@ -32,6 +32,7 @@ def test_known_keys_are_rejected_until_a_decision(database):
     assert not by_api(database, NEW, **PAID)
 
 
+@pytest.mark.matrix
 def test_clusters_share_a_database_without_a_decision(database):
     repeated(database, NEW)
     repeated(database, OLD)
@@ -50,6 +51,7 @@ def test_adopted_records_are_replayed_and_retired(database):
     assert judge(database, NEW.attempt(**PAID)) == "key_retired"
 
 
+@pytest.mark.matrix_except("by_api")
 def test_adopted_unknown_effect_blocks_its_resource_until_it_is_resolved(database, write):
     decide(database, "adopt")
     assert judge(database, NEW.attempt(**UNKNOWN)) == "outcome_unknown"
@@ -59,6 +61,7 @@ def test_adopted_unknown_effect_blocks_its_resource_until_it_is_resolved(databas
     assert write(database, NEW, resource="order/2")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("grant", [OLD, NEW], ids=["own", "adopted"])
 def test_write_that_may_have_escaped_blocks_only_its_key_and_its_business_key(database, grant):
     escaped = {"key": "escaped", "resource": "order/3", "business_key": "invoice"}
@@ -69,6 +72,7 @@ def test_write_that_may_have_escaped_blocks_only_its_key_and_its_business_key(da
     assert by_judge(database, grant, key="third", resource="order/3", business_key="refund")
 
 
+@pytest.mark.matrix
 def test_discarded_records_stay_with_their_cluster(database):
     decide(database, "adopt")
     decide(database, "discard")
@@ -78,6 +82,7 @@ def test_discarded_records_stay_with_their_cluster(database):
     assert judge(database, OLD.attempt(**PAID)) == "done"
 
 
+@pytest.mark.matrix
 def test_mistyped_decision_is_rejected(database):
     repeated(database, NEW)
     for decision, other in [("keep", "old"), (None, "old"), ("adopt", "odl"), ("adopt", "new")]:

@@ -53,6 +53,7 @@ def test_restore_into_a_new_database_fails_until_it_is_accepted(database, restor
     assert reseed(database) == "reseeded"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_readable", [True, False])
 def test_table_without_a_key_or_a_privilege_counts(database, restore, name, is_readable):
     if is_readable:
@@ -66,6 +67,7 @@ def test_table_without_a_key_or_a_privilege_counts(database, restore, name, is_r
     assert reseed(database) == "run twice"
 
 
+@pytest.mark.matrix
 def test_server_need_not_reveal_its_timeline(database, restore, name):
     restore("public, ringfence", "-n", "public")
     database.execute(f"""REVOKE EXECUTE ON FUNCTION pg_current_wal_insert_lsn FROM PUBLIC;
@@ -86,7 +88,7 @@ def test_each_restore_over_the_existing_database_must_be_accepted(database, rest
         assert reseed(database) == "reseeded"
 
 
-@pytest.mark.matrix_except("flags1")
+@pytest.mark.matrix
 @pytest.mark.parametrize("flags", [[], ["--single-transaction"]])
 def test_complete_restore_passes_before_and_after_the_first_write(database, restore, flags):
     for _ in range(2):
@@ -96,6 +98,7 @@ def test_complete_restore_passes_before_and_after_the_first_write(database, rest
         assert by_judge(database, replace(NOTE, issued_unix_s=2**39))
 
 
+@pytest.mark.matrix
 def test_complete_dump_of_an_earlier_schema_passes(database, restore):
     database.execute("DROP SCHEMA ringfence CASCADE;" + migrations("000*"))
     restore("public, ringfence")
@@ -111,6 +114,7 @@ def test_existing_rows_and_later_migrations_are_not_a_restore(database):
     assert reseed(database) == "reseeded"
 
 
+@pytest.mark.matrix
 def test_copy_of_a_server_that_got_its_guard_after_a_restore_passes(database, restore):
     restore("public, ringfence", "-n", "public")
     database.execute(migrations())

@@ -8,8 +8,6 @@ from typing import Any
 import psycopg
 import pytest
 
-from harness.selection import first_in_ci
-
 from .grants import Grant, await_block, by_judge, observe, repeated
 from .support import judge, migrations, value
 
@@ -46,7 +44,7 @@ def conflicts() -> Iterator[Any]:
         yield pytest.param(scopes, event, id=name)
 
 
-@pytest.mark.matrix_except("by_api-*", "*-a/b:x-a/b:x", "*-incarnation")
+@pytest.mark.matrix_except("by_api-*", "*-a/b:x-a/b:x")
 @pytest.mark.parametrize(("scopes", "event"), list(conflicts()))
 def test_write_waits_for_a_conflict_and_is_rejected_after_its_commit(connect, name, write, scopes, event):
     writer, other = connect(), connect()
@@ -61,7 +59,7 @@ def test_write_waits_for_a_conflict_and_is_rejected_after_its_commit(connect, na
     assert not write(writer, grant)
 
 
-@pytest.mark.matrix_except("by_api-*", "*-a/b:x-a/b:x", "*-incarnation")
+@pytest.mark.matrix_except("*-a/b:x-a/b:x", "by_api-a/b:o-a/b:x", "by_api-a/[*][*]:x-*")
 @pytest.mark.parametrize(("scopes", "event"), list(conflicts()))
 def test_conflict_waits_for_a_running_write(connect, name, write, scopes, event):
     writer, other = connect(), connect()
@@ -91,8 +89,8 @@ def test_grant_whose_first_write_was_rolled_back_is_recorded_again(connect, name
     assert not by_judge(database, older)
 
 
-@pytest.mark.matrix_except("by_api-*")
-@pytest.mark.parametrize("analyzed", first_in_ci(False, True))
+@pytest.mark.matrix
+@pytest.mark.parametrize("analyzed", [False, True])
 def test_plans_for_an_empty_table_do_not_scan_the_records(postgres, dsn, name, write, analyzed):
     postgres.sql(dsn, migrations() + "VACUUM ANALYZE" * analyzed)
     reads = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class

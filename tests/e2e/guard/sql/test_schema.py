@@ -121,9 +121,7 @@ def test_schema_file_defines_each_object_once():
     assert not re.search(r"(?i) ; (CREATE OR REPLACE|DROP) ", " ".join(tokens(SCHEMA)))
 
 
-@pytest.mark.matrix_except(
-    "*-function lock_marks", "*-column operations.begun", "*-index operations_approval"
-)
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("old", "new", "difference"),
     [

@@ -36,6 +36,7 @@ def assert_waits(database, grant):
             write(database, grant)
 
 
+@pytest.mark.matrix_except("by_api-*")
 @pytest.mark.parametrize("scopes", [{"a/b": "x"}, {"a/**": "x"}, {"a/**": "o"}])
 def test_revocation_takes_effect_during_a_write_and_the_next_holder_waits(slow, other, name, write, scopes):
     grant, successor = repeated(slow, Grant(name, 5, scopes)), Grant(name, 7, {"a/b": "x"})
@@ -65,6 +66,7 @@ def test_first_write_delays_neither_a_large_snapshot_nor_a_sibling(slow, other, 
         assert_waits(other, Grant(name, 8, {"a/**": "x"}))
 
 
+@pytest.mark.matrix
 def test_waiters_for_a_busy_resource_do_not_delay_a_sibling(connect, slow, other, name):
     with ThreadPoolExecutor(16) as pool, slow.transaction():
         assert by_judge(slow, Grant(name, 5, {"a/b": "x"}))
@@ -75,6 +77,7 @@ def test_waiters_for_a_busy_resource_do_not_delay_a_sibling(connect, slow, other
         assert by_judge(other, Grant(name, 7, {"a/c": "x"}))
 
 
+@pytest.mark.matrix
 def test_sixteen_first_writes_run_at_once_below_one_parent(connect, slow, other, name):
     late = Grant(name, 30, {"a/late": "x"})
     with ExitStack() as writes:
@@ -85,6 +88,7 @@ def test_sixteen_first_writes_run_at_once_below_one_parent(connect, slow, other,
     assert by_judge(other, late)
 
 
+@pytest.mark.matrix
 def test_subtree_waits_for_a_newer_grant_on_a_later_part_of_the_lock(connect, slow, other, name):
     subtree, first = repeated(other, Grant(name, 5, {"a/**": "x"})), connect()
     with slow.transaction():
@@ -105,6 +109,7 @@ def test_announced_optimistic_lease_joins_the_current_holders(slow, other, name)
     assert not by_judge(other, Grant(name, 6, {"a/b": "x"}))
 
 
+@pytest.mark.matrix_except("a/b/c")
 @pytest.mark.parametrize("scope", ["a/**", "a/b/**", "a/b/c"])
 def test_announced_optimistic_lease_waits_for_an_exclusive_holder(slow, other, name, scope):
     repeated(slow, Grant(name, 5, {"a/b/**": "o"}))
@@ -115,6 +120,7 @@ def test_announced_optimistic_lease_waits_for_an_exclusive_holder(slow, other, n
         assert_waits(other, joining)
 
 
+@pytest.mark.matrix_except("a/{}")
 @pytest.mark.parametrize("pattern", ["a/{}", "a/{}/**", "{}"])
 def test_grant_with_many_scopes_delays_only_their_next_holders(slow, other, name, pattern):
     grant = Grant(name, 5, {pattern.format(number): "x" for number in range(40)})
@@ -136,6 +142,7 @@ def full_lock_table(connect):
         yield
 
 
+@pytest.mark.matrix
 def test_without_room_a_grant_with_many_scopes_locks_their_top_level_subtree(
     slow, other, name, full_lock_table
 ):
@@ -190,19 +197,21 @@ JOB_SCOPES = {
 }
 
 
-@pytest.mark.matrix_except("False-collection-*", "False-many roots-*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(("kind", "count"), [("collection", 17), ("many rows", 8), ("many roots", 8)])
-@pytest.mark.parametrize("has_earlier_job", [False, pytest.param(True, marks=pytest.mark.matrix)])
+@pytest.mark.parametrize("has_earlier_job", [False, True])
 def test_first_writes_of_optimistic_jobs_run_at_once(connect, slow, name, kind, count, has_earlier_job):
     if has_earlier_job:
         assert write_row(slow, job(slow, name, 1, JOB_SCOPES[kind]))
     assert_jobs_write_at_once(connect, name, JOB_SCOPES[kind], count)
 
 
+@pytest.mark.matrix
 def test_without_room_jobs_with_many_scopes_still_write_at_once(connect, slow, name, full_lock_table):
     assert_jobs_write_at_once(connect, name, [f"{number % 4}/{number}" for number in range(40)], 3)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("cause", ["exclusive holder", "new incarnation"])
 def test_jobs_that_have_waited_for_the_first_one_write_at_once(connect, other, name, cause):
     if cause == "exclusive holder":
@@ -220,6 +229,7 @@ def test_jobs_that_have_waited_for_the_first_one_write_at_once(connect, other, n
         assert all(result.result() for result in results)
 
 
+@pytest.mark.matrix_except("False-collection")
 @pytest.mark.parametrize("kind", in_ci(JOB_SCOPES, "collection", "many roots"))
 @pytest.mark.parametrize("is_first_write", [False, True])
 def test_next_attempt_of_a_job_waits_for_its_write_and_rejects_a_late_one(
@@ -237,6 +247,7 @@ def test_next_attempt_of_a_job_waits_for_its_write_and_rejects_a_late_one(
     assert not write_row(slow, replaced)
 
 
+@pytest.mark.matrix_except("a/b")
 @pytest.mark.parametrize("scope", ["a/**", "a/b"])
 def test_job_and_the_first_write_of_an_exclusive_holder_wait_for_each_other(slow, other, name, scope):
     with slow.transaction(force_rollback=True):
@@ -251,6 +262,7 @@ def test_job_and_the_first_write_of_an_exclusive_holder_wait_for_each_other(slow
     assert not write_row(slow, grant)
 
 
+@pytest.mark.matrix
 def test_rejected_older_grant_does_not_make_running_jobs_take_turns(slow, other, name):
     first, second = (job(other, name, fence, ["a/**"]) for fence in (5, 6))
     assert write_row(slow, first) and write_row(other, second)

@@ -35,6 +35,7 @@ def test_commit_without_finish_is_rejected_and_blocks_nothing(database, lease, f
     write(database, attempt_for(lease))
 
 
+@pytest.mark.matrix
 def test_commit_after_free_is_accepted(database, lease):
     attempt = attempt_for(lease)
     with database.transaction():
@@ -43,12 +44,14 @@ def test_commit_after_free_is_accepted(database, lease):
     write(database, attempt)
 
 
+@pytest.mark.matrix
 def test_write_succeeds_with_immediate_constraints(database, lease):
     with database.transaction():
         database.execute("SET CONSTRAINTS ALL IMMEDIATE")
         write(database, attempt_for(lease))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("deadline_ms", [0, -1])
 def test_deadline_must_be_positive(database, lease, deadline_ms):
     with pytest.raises(psycopg.DatabaseError) as raised:
@@ -64,6 +67,7 @@ def test_retry_with_another_business_key_is_a_conflict(database, lease):
     assert judge(database, attempt | {"business_key": "invoice-2"}) == "fingerprint_conflict"
 
 
+@pytest.mark.matrix
 def test_claim_keeps_a_stricter_commit_mode(database, lease):
     database.execute("SET synchronous_commit = remote_apply")
     with database.transaction():

@@ -46,12 +46,14 @@ def test_write_is_stored_and_replayed(psql, run):
     assert (retry["verdict"], retry["status"], retry["headers"]) == ("done", 204, [["etag", '"8"']])
 
 
+@pytest.mark.matrix
 def test_a_child_row_advances_the_version_and_an_ignored_column_does_not(psql):
     psql(TABLES + PROTECT)
     [shown] = blocks("guides/guard-postgres.md", "text")
     assert psql(WATCH_VERSION) == shown.splitlines()
 
 
+@pytest.mark.matrix
 def test_one_call_protects_all_tables(psql):
     psql(TABLES + "DROP TABLE releases")
     assert psql(PROTECT_ALL) == ["public.comments|app/notes/{note_id}", "public.notes|app/notes/{id}"]
@@ -64,6 +66,7 @@ def test_protected_table_is_read_and_written(psql, run):
     assert (int(made), psql(READ)) == (int(seen) + 1, [f"{made}|Reviewed"])
 
 
+@pytest.mark.matrix
 def test_service_that_counts_by_itself_skips_lost_versions(psql, run, name):
     psql("CREATE TABLE notes (id text, version integer); INSERT INTO notes VALUES ('old', 1)")
     psql("SELECT ringfence.reseed(:'claims')", claims=attempt_for(run.acquire(f"ops/{name}"))["grant"])
@@ -78,6 +81,7 @@ def test_preview_stores_nothing(psql, cluster, name):
     assert psql("TABLE ringfence.operations; TABLE ringfence.marks") == []
 
 
+@pytest.mark.matrix
 def test_message_of_the_stream_records_revocations_and_withdrawals(psql, run, name):
     attempt = attempt_for(run.acquire(f"release/{name}"))
     grant = attempt["grant"]
