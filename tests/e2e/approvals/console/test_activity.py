@@ -65,6 +65,7 @@ def test_two_writes_are_two_executions(tenant, open_console):
     expect(verdict(page)).to_contain_text(re.compile("Executed 2 times.*orders/7.*None was claimed"))
 
 
+@pytest.mark.matrix
 def test_verdict_claims_no_more_than_the_journal_shows(tenant, open_console):
     run = holder(tenant, "billing", ORDER)
     operation = start_charge(run, KEY)
@@ -125,6 +126,7 @@ def test_run_is_listed_inspected_and_revoked(tenant, open_console):
     expect(page.locator("tbody tr")).to_have_text([re.compile("older")])
 
 
+@pytest.mark.matrix
 def test_a_resource_lists_its_latest_writes_and_activity_filters_by_event(tenant, open_console):
     worker = Worker(tenant, assign(tenant, "reprice", ORDER))
     for version in range(11):

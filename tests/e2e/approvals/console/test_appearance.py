@@ -43,6 +43,7 @@ def test_inbox(open_console, tenant):
     check_appearance(page, "approve")
 
 
+@pytest.mark.matrix
 def test_a_stored_operation_shows_its_steps(open_console, tenant):
     _, operation = pending(tenant)
     path = f"/v1/approvals/{operation['approval']}"

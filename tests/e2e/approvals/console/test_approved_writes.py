@@ -39,6 +39,7 @@ def approve(inventory, edit="SELECT"):
     return titles
 
 
+@pytest.mark.matrix
 def test_a_job_asks_again_for_a_payout_whose_account_has_changed(inventory):
     job = inventory.assign("pay")
     assert inventory.attempt(job, PAYOUT) and approve(inventory, EDIT) == ["Create payout DE11"]
@@ -52,6 +53,7 @@ def test_a_job_asks_again_for_a_payout_whose_account_has_changed(inventory):
     assert inventory.attempt(inventory.resume(job), PAYOUT) == [] and inventory.value(PAID) == ["GB99"]
 
 
+@pytest.mark.matrix
 def test_exec_asks_again_for_a_payout_whose_account_has_changed(inventory):
     agent = inventory.run_under_exec(PAYOUT)
     assert approve(inventory, EDIT) == ["Create payout DE11"]

@@ -117,6 +117,7 @@ def test_a_long_diff_leaves_its_notice_and_the_decision_in_view(open_console, te
     expect(page.get_by_text("identical request")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_only_a_forced_push_is_marked(open_console, tenant, request):
     tenant.set_rules(EACH | {"scope": "code/acme/*/refs/heads/main"})
     Repository(request).agent.start(f"""{CLONE}; cd work; git change third; git push
@@ -134,6 +135,7 @@ def test_only_a_forced_push_is_marked(open_console, tenant, request):
     check_appearance(page, "forced-push")
 
 
+@pytest.mark.matrix
 def test_an_allowance_covers_the_request_and_the_next_writes(open_console, tenant, start):
     tenant.set_rules({"scope": "notes/**", "actions": ["replace"], "approval_after": 1})
     agent = start()
@@ -152,6 +154,7 @@ def test_an_allowance_covers_the_request_and_the_next_writes(open_console, tenan
     assert [result(put(agent, name=name)) for name in "bcd"] == [200, 200, PENDING]
 
 
+@pytest.mark.matrix
 def test_a_runs_page_lists_the_same_changes_as_the_cli(open_console, tenant, start, notes):
     tenant.set_rules({"scope": "notes/team/locked", "deny": True}, EACH | {"scope": "notes/team/budget"})
     agent = start("warn")

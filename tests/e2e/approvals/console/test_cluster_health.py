@@ -11,6 +11,8 @@ from harness.gateway import Reply
 from .browser import check_appearance
 from .scenarios import pending
 
+pytestmark = pytest.mark.matrix
+
 # A tenant's page reads the health every 15 seconds.
 HEALTH_TIMEOUT_MS = 40_000
 
@@ -48,14 +50,12 @@ def test_every_page_shows_an_unreachable_member_and_a_lost_quorum(make_cluster, 
     expect(banners).to_be_empty()
 
 
-@pytest.mark.matrix
 def test_the_archive_has_no_gauge(open_console):
     page = open_console("/ui/cluster", "operator")
     expect(page.locator(".gauges")).to_contain_text("Approvals")
     expect(page.locator(".gauges")).not_to_contain_text("Archived operations")
 
 
-@pytest.mark.matrix
 def test_navigation_and_heartbeats_do_not_read_the_health(open_console):
     page = open_console("/ui", "approver", fresh=True)
     page.clock.install()
@@ -71,7 +71,6 @@ def test_navigation_and_heartbeats_do_not_read_the_health(open_console):
     assert [url for url in requests if url.endswith("/health")] == []
 
 
-@pytest.mark.matrix
 def test_differing_settings_and_failing_webhooks_are_shown(make_cluster, upstream, open_console):
     upstream.default = Reply(503)
     cluster = make_cluster(config=SLOW_TIMERS, start=False)

@@ -11,6 +11,8 @@ from .history import HOSTILE, HOSTILE_SHOWN, ORDER, audited, enqueue, holder
 from .scenarios import approval_page, button, definition, pending, unknown
 from .tab import navigate
 
+pytestmark = pytest.mark.matrix
+
 CANCELS = "This cancels the job ship-7. It has applied 1 write."
 
 
@@ -25,8 +27,8 @@ def half_done(tenant):
     ("opener", "label", "means"),
     [
         ("Revoke the lease", "Revoke lease", " by revoking its lease"),
-        pytest.param("Break glass", "Break glass", " by break-glass", marks=pytest.mark.matrix),
-        pytest.param("Revoke run", "Revoke run", "", marks=pytest.mark.matrix),
+        ("Break glass", "Break glass", " by break-glass"),
+        ("Revoke run", "Revoke run", ""),
     ],
     ids=["lease", "break-glass", "run"],
 )
@@ -51,7 +53,6 @@ def test_a_cancellation_is_announced_and_attributed(tenant, open_console, cleanu
     expect(notice).to_contain_text(HOSTILE_SHOWN)
 
 
-@pytest.mark.matrix
 def test_a_revocation_that_spares_the_job_announces_no_cancellation(tenant, open_console):
     job, worker = half_done(tenant)
     namesake = holder(tenant, "ship-7", "orders/7").lease
@@ -71,7 +72,6 @@ def test_a_revocation_that_spares_the_job_announces_no_cancellation(tenant, open
     assert read(tenant, job)["state"] == "reserved"
 
 
-@pytest.mark.matrix
 def test_a_viewer_without_the_journal_sees_the_reason_of_a_cancellation(tenant, open_console):
     job, _ = half_done(tenant)
     tenant.admin.call("POST", f"/v1/runs/{job}/revoke", {"reason": "wrong order"})
@@ -79,7 +79,6 @@ def test_a_viewer_without_the_journal_sees_the_reason_of_a_cancellation(tenant, 
     expect(page.locator("#content .notice")).to_contain_text("The job was canceled: wrong order. To see who")
 
 
-@pytest.mark.matrix
 def test_a_resolution_records_the_result_as_it_was_typed(tenant, open_console):
     operation = unknown(tenant)
     page = open_console(f"/ui/operations/{operation['id']}", "approver")
@@ -96,7 +95,6 @@ def test_a_resolution_records_the_result_as_it_was_typed(tenant, open_console):
     assert resolved["result"]["body"] == {"charge": 9007199254740993}
 
 
-@pytest.mark.matrix
 def test_a_decision_states_its_extent(tenant, open_console):
     _, operation = pending(tenant, covers=["release/prod-eu/**"])
     page = open_console(approval_page(operation), "approver")

@@ -8,7 +8,6 @@ from playwright.sync_api import expect
 from approvals.rules.tenant import Run
 from gateway.http_support import is_replay, operation_id, result
 from harness import wait_until
-from harness.selection import first_in_ci
 
 from .browser import check_appearance
 from .history import ORDER, charge_receipt, holder, receipt, start_charge
@@ -67,8 +66,8 @@ def test_a_second_key_through_the_gateway_is_reported(make_agent, upstream, tena
     expect(page).to_have_url(re.compile(f"/ui/operations/{operation_id(second)}$"))
 
 
-@pytest.mark.matrix_except("None")
-@pytest.mark.parametrize("claimed", first_in_ci(None, A, B))
+@pytest.mark.matrix
+@pytest.mark.parametrize("claimed", [None, A, B])
 def test_a_second_key_at_a_guard_is_found_by_its_receipts(tenant, make_service, postgres, visit, claimed):
     options = ("--tenant", tenant.name, "--token", tenant.target.token)
     releases = make_service("releases", tenant.cluster, *options, db=postgres.create_database())

@@ -53,6 +53,7 @@ def test_untrusted_text_is_visible_and_inert(tenant, open_console, cleanup):
         assert not {"\u202e", "\u200b"} & set(page.content()), name
 
 
+@pytest.mark.matrix
 def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
     paths = populate(tenant, cleanup, "confidential")
     page = open_console("/ui/runs", "admin", "auditor", tenant=Tenant(cluster))
@@ -69,12 +70,13 @@ def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
         expect(visit(page, path, empty[name])).not_to_contain_text("confidential")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("role", "actions"),
     [
         ("auditor", {}),
-        pytest.param("approver", {"leases": {"Freeze agents"}}, marks=pytest.mark.matrix),
-        pytest.param(
+        ("approver", {"leases": {"Freeze agents"}}),
+        (
             "admin",
             {
                 "leases": {"Freeze agents", "Revoke", "Break glass"},
@@ -82,7 +84,6 @@ def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
                 "resource": {"Revoke", "Break glass"},
                 "run": {"Revoke run"},
             },
-            marks=pytest.mark.matrix,
         ),
     ],
 )

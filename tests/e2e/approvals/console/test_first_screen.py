@@ -13,7 +13,10 @@ LAPTOP = {"width": 1280, "height": 640}
 REFUND = {"customer": "cus_" + "N9x" * 30, "reason": "charged twice in March", "total": 125_000}
 IS_WHOLE = "(text) => text.scrollWidth <= text.clientWidth && text.scrollHeight <= text.clientHeight + 1"
 
-pytestmark = pytest.mark.parametrize("viewport", [LAPTOP, PHONE], ids=["laptop", "phone"])
+pytestmark = [
+    pytest.mark.matrix,
+    pytest.mark.parametrize("viewport", [LAPTOP, PHONE], ids=["laptop", "phone"]),
+]
 
 
 @pytest.fixture
@@ -25,7 +28,6 @@ def refund(tenant):
     return run.claim(resource="orders/eu/1042", action="refund", command=REFUND)
 
 
-@pytest.mark.matrix
 @pytest.mark.usefixtures("refund")
 def test_a_row_shows_the_amount_after_long_values(open_console, viewport):
     page = open_console("/ui", "approver", viewport=viewport)
@@ -35,7 +37,6 @@ def test_a_row_shows_the_amount_after_long_values(open_console, viewport):
     assert_no_overflow(page)
 
 
-@pytest.mark.matrix_except("phone")
 def test_the_decision_is_in_view(open_console, tenant, refund, viewport):
     page = open_console("/ui", "approver", viewport=viewport)
     for path, name in (

@@ -72,6 +72,7 @@ def request_ssh(make_gateway, tenant):
     return lambda arguments: gateway.request(run.api, "POST", "/web1/commands/move", arguments)
 
 
+@pytest.mark.matrix
 def test_every_page_leads_with_the_effect_and_shows_the_whole_request(open_console, make_agent, upstream):
     agent = make_agent(APPROVAL, create='description = "Pay out"\nquery = ["mode"]\nheaders = ["x-account"]')
     response = agent.send("POST", f"{TICKETS}?mode=instant", PAYOUT, headers=JSON | {"X-Account": "acct_7"})
@@ -217,6 +218,7 @@ def test_names_and_values_cannot_pass_for_labels(review, make_agent):
     assert_no_overflow(card.page)
 
 
+@pytest.mark.matrix_except("none")
 @pytest.mark.parametrize(
     "marker", [{}, {"!": 1, "$gateway": {"request": "GET /x"}}], ids=["none", "not first"]
 )

@@ -46,6 +46,7 @@ def test_a_route_without_a_summary_names_its_resources(inventory):
     assert inventory.attempt(inventory.resume(job), write) == [] and inventory.value(PORTS) == 0
 
 
+@pytest.mark.matrix
 def test_exec_asks_once_for_a_creation_without_a_summary(inventory):
     inventory.tenant.set_rules(
         {"scope": "shop/payout/**", "actions": ["create"], "approval": "per_operation"}

@@ -6,16 +6,16 @@ import pytest
 from playwright.sync_api import expect
 
 from approvals.rules.tenant import Run
-from harness.selection import first_in_ci
 
 from .browser import DESKTOP, PHONE, assert_accessible, assert_no_overflow, page_height
 from .scenarios import RULE, approval_page, approve, button, open_request, pending, request_rows
+
+pytestmark = pytest.mark.matrix
 
 # The effect wraps onto a second line.
 MAX_ROW_HEIGHT = 80
 
 
-@pytest.mark.matrix
 def test_a_phone_shows_short_rows_and_decides_only_in_the_full_request(open_console, tenant):
     operations = [
         pending(tenant, f"release/{number}", command={"artifact": "x" * 500})[1] for number in range(8)
@@ -42,8 +42,7 @@ def test_a_phone_shows_short_rows_and_decides_only_in_the_full_request(open_cons
     assert [each for each in operations if tenant.state(each) == "queued"] == [operations[6]]
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize(("verb", "outcome"), first_in_ci(("Approve", "Approved"), ("Deny", "Denied")))
+@pytest.mark.parametrize(("verb", "outcome"), [("Approve", "Approved"), ("Deny", "Denied")])
 def test_a_row_keeps_its_decision_while_the_request_is_slow_to_reload(open_console, tenant, verb, outcome):
     (_, first), _ = pending(tenant, "release/a"), pending(tenant, "release/b")
     page = open_console("/ui", "approver")
@@ -87,7 +86,6 @@ def test_filters_combine_stay_in_the_address_and_choose_the_next_request(open_co
     expect(rows).to_have_count(5)
 
 
-@pytest.mark.matrix
 def test_an_approval_page_leads_to_the_next_request(open_console, tenant):
     (_, first), (_, second) = pending(tenant, "release/a"), pending(tenant, "release/b")
     page = open_console(approval_page(second), "approver")
@@ -99,7 +97,6 @@ def test_an_approval_page_leads_to_the_next_request(open_console, tenant):
     expect(page.get_by_role("article", name="deploy release/b")).to_contain_text("Approved by")
 
 
-@pytest.mark.matrix
 def test_two_hundred_requests_are_listed_and_filtered(open_console, tenant):
     tenant.set_rules(RULE)
     run = Run(tenant, name="rollout").acquire("release/eu/**")

@@ -10,8 +10,9 @@ from .history import ORDER, audited, crowd, enqueue, holder
 from .scenarios import approval_page, button, pending, region
 from .tab import navigate, refresh
 
+pytestmark = pytest.mark.matrix
 
-@pytest.mark.matrix
+
 def test_a_long_queue_is_counted_and_its_emptied_page_is_left(tenant, open_console, cleanup):
     holder(tenant, "holder", ORDER)
     crowd(tenant, ORDER, 100, cleanup)
@@ -41,7 +42,6 @@ def test_a_search_finds_every_job_with_a_word_in_its_name(tenant, open_console):
     expect(page.locator("#content .notice")).to_have_count(0)
 
 
-@pytest.mark.matrix
 def test_a_search_says_that_it_has_not_read_every_job(tenant, open_console):
     assign(tenant, "refund")
     page = open_console("/ui", "approver")
@@ -55,14 +55,12 @@ def test_a_search_says_that_it_has_not_read_every_job(tenant, open_console):
     expect(region(page, "Jobs").get_by_role("link")).to_have_text(["refund"])
 
 
-@pytest.mark.matrix
 def test_a_request_says_that_it_has_more_rivals_than_it_lists(tenant, open_console):
     operations = [pending(tenant)[1] for _ in range(21)]
     page = open_console(approval_page(operations[0]), "approver")
     expect(page.locator("#content")).to_contain_text("Only the oldest 20 requests were read")
 
 
-@pytest.mark.matrix
 def test_a_truncated_history_says_so(tenant, open_console, cleanup):
     holder(tenant, "holder", ORDER)
     late = Run(tenant)

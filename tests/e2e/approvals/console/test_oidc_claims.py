@@ -61,6 +61,7 @@ def test_groups_are_a_list_a_string_or_the_keys_of_an_object(by_group, groups, e
     assert roles(by_group.sign_in(ADDRESS | {"groups": groups})) == expected
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("source", ["id_token", "userinfo"])
 @pytest.mark.parametrize(
     "unused",
@@ -95,6 +96,7 @@ def test_omitted_groups_are_logged_as_overage(by_group, marker):
     assert "overage" in outcome.log and "groups_claim" in outcome.log
 
 
+@pytest.mark.matrix
 def test_overage_does_not_prevent_a_match_by_address(by_address):
     assert roles(by_address.sign_in(ADDRESS | VERIFIED | {"hasgroups": True})) == ["auditor"]
 
@@ -212,6 +214,7 @@ def test_an_entry_needs_exactly_one_selector(make_site, selector):
     assert all(text in message for text in ("oidc.groups", "email", "domain")), message
 
 
+@pytest.mark.matrix_except("prefixed")
 @pytest.mark.parametrize("begin", ["/ops/ringfence", ""], ids=["prefixed", "bare"])
 def test_sign_in_stays_under_the_path_prefix(make_site, cleanup, begin):
     site = make_site(groups=GROUPS[:1])

@@ -80,6 +80,7 @@ def test_a_members_queue_has_the_waiters_of_its_pool_and_can_be_shown_in_full(te
     expect(page.locator(".holder").last).to_contain_text("position 104")
 
 
+@pytest.mark.matrix
 def test_the_past_shows_who_held_what_and_who_waited(tenant, open_console):
     first, late, pooled = holder(tenant, "billing", INVOICE), Run(tenant, name="late"), Run(tenant)
     assert late.api.send("POST", "/v1/leases", {"write_set": entries(INVOICE), "wait_ms": 1}).is_client_error
@@ -155,6 +156,7 @@ def test_a_job_is_found_by_name_and_shows_its_changes_conflicts_and_workers(tena
     )
 
 
+@pytest.mark.matrix
 def test_a_denied_job_is_stuck_and_links_to_its_denial(tenant, open_console):
     tenant.set_rules(GATED)
     job = assign(tenant, "roll-out", RELEASE)

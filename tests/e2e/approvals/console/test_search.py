@@ -52,6 +52,7 @@ def test_an_id_finds_its_object(open_console, tenant):
     expect(page.get_by_label(BOX)).to_have_value("")
 
 
+@pytest.mark.matrix
 def test_an_auditor_finds_a_finished_operation_by_its_keys_and_resource(open_console, tenant):
     path = f"/ui/operations/{charge(tenant, 'charge-7')['id']}"
     page = open_console("/ui", "auditor")
@@ -122,6 +123,7 @@ def test_a_prefix_finds_resources_and_their_requests(open_console, tenant):
     assert len(found(page, "Resources")) == 3
 
 
+@pytest.mark.matrix
 def test_another_tenant_and_odd_text_find_nothing(open_console, cluster, tenant):
     run, operation = pending(tenant, key="deploy-1")
     page = open_console("/ui", "approver", "auditor", tenant=Tenant(cluster))

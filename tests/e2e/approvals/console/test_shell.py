@@ -5,6 +5,8 @@ from urllib.parse import urlencode
 import pytest
 from playwright.sync_api import expect
 
+from harness.selection import first_in_ci
+
 from .browser import PHONE, sign_in_code
 from .scenarios import approval_page, button, pending
 
@@ -31,6 +33,7 @@ def test_a_token_signs_in_to_the_requested_page_until_sign_out(new_page, tenant,
     expect(page.get_by_label("Token")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_a_link_works_once_and_leaves_the_address_bar(new_page, tenant, cluster):
     link = f"{cluster.urls[0]}/ui/sign-in#code={sign_in_code(tenant, 'approver')}"
     first, second = new_page(), new_page()
@@ -41,18 +44,14 @@ def test_a_link_works_once_and_leaves_the_address_bar(new_page, tenant, cluster)
     assert second.url == f"{cluster.urls[0]}/ui/sign-in"
 
 
-def test_sign_in_continues_only_to_console_pages(open_console, upstream):
+@pytest.mark.parametrize(
+    "target", first_in_ci("http://{other}/ui/runs", "//{other}", "/ui/../metrics", "/uix", "/ui/auth/oidc")
+)
+def test_sign_in_continues_only_to_console_pages(open_console, upstream, target):
     page = open_console("/ui", "approver")
-    other = upstream.url
-    for target in (
-        f"{other}/ui/runs",
-        other.removeprefix("http:"),
-        "/ui/../metrics",
-        "/uix",
-        "/ui/auth/oidc",
-    ):
-        page.goto(f"/ui/sign-in?{urlencode({'next': target})}")
-        expect(page).to_have_url("/ui")
+    target = target.format(other=upstream.url.removeprefix("http://"))
+    page.goto(f"/ui/sign-in?{urlencode({'next': target})}")
+    expect(page).to_have_url("/ui")
 
 
 @pytest.mark.matrix
@@ -65,6 +64,7 @@ def test_revoking_the_token_ends_the_session(open_console, tenant):
     expect(page.get_by_role("article")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_the_theme_is_kept(open_console):
     page = open_console("/ui", "auditor", color_scheme="light", fresh=True)
     page.get_by_label("Theme").select_option("dark")

@@ -13,12 +13,13 @@ from .history import ORDER, enqueue, holder, release
 from .scenarios import approval_page, definition, pending, region
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("zone", "minutes", "name"),
     [
         ("Asia/Kolkata", 330, "UTC+5:30"),
-        pytest.param("Pacific/Marquesas", -570, "UTC-9:30", marks=pytest.mark.matrix),
-        pytest.param("UTC", 0, "UTC", marks=pytest.mark.matrix),
+        ("Pacific/Marquesas", -570, "UTC-9:30"),
+        ("UTC", 0, "UTC"),
     ],
 )
 def test_a_time_names_its_zone(open_console, tenant, zone, minutes, name):

@@ -105,6 +105,7 @@ def expect_no_blocking(scope):
     expect(scope).not_to_contain_text(re.compile("block|wait", re.IGNORECASE))
 
 
+@pytest.mark.matrix
 def test_a_stale_write_is_explained_with_its_request_and_time(open_console, start):
     new_agent = start()
     reader, writer = new_agent("reader"), new_agent("writer")
@@ -304,6 +305,7 @@ def expect_resources(scope):
     expect(definition(scope, "Also reads")).to_have_text("notes/templates/memo")
 
 
+@pytest.mark.matrix
 def test_an_approver_sees_every_resource(open_console, start):
     operation = request_merge(start)
     page = open_console("/ui", "approver")

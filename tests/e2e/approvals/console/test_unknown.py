@@ -106,6 +106,7 @@ def test_an_operation_that_another_approver_resolves_stays_open(open_console, te
     expect(page.get_by_role("article", name="write orders/1")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, upstream):
     agent = make_agent()
     upstream.script(

@@ -10,6 +10,8 @@ from .browser import PHONE, assert_accessible, assert_no_overflow, page_height
 from .history import ORDER, enqueue, holder, start_charge
 from .scenarios import RULE, button, unknown
 
+pytestmark = pytest.mark.matrix
+
 
 def region(page, name):
     return page.get_by_role("region", name=name, exact=True)
@@ -23,7 +25,6 @@ def assert_short_rows(page, table, count, max_height):
     assert_accessible(page)
 
 
-@pytest.mark.matrix
 def test_queued_operations_are_folded(open_console, tenant):
     lost, run = unknown(tenant), Run(tenant, name="refunds").acquire("orders/7")
     for _ in range(12):
@@ -35,7 +36,6 @@ def test_queued_operations_are_folded(open_console, tenant):
     expect(queued).to_have_count(12)
 
 
-@pytest.mark.matrix
 def test_a_long_wait_queue_is_folded_above_the_timeline(open_console, tenant, cleanup):
     holder(tenant, "billing", ORDER)
     for number in range(12):
@@ -48,7 +48,6 @@ def test_a_long_wait_queue_is_folded_above_the_timeline(open_console, tenant, cl
     expect(entries.last).to_contain_text("waiter 11")
 
 
-@pytest.mark.matrix
 def test_the_empty_timeline_of_a_scope_points_to_its_resources(open_console, tenant):
     holder(tenant, "billing", ORDER)
     timeline = region(open_console("/ui/resources/orders/**", "auditor"), "Timeline")
@@ -73,7 +72,6 @@ def test_the_journal_starts_with_its_newest_records_and_reaches_all(open_console
     expect(rows).to_have_count(107)
 
 
-@pytest.mark.matrix
 def test_a_run_lists_its_leases_and_operations_in_short_rows(open_console, tenant):
     run = Run(tenant, name="billing")
     for number in range(11):
@@ -84,7 +82,6 @@ def test_a_run_lists_its_leases_and_operations_in_short_rows(open_console, tenan
         expect(region(page, table)).to_contain_text("Oldest first")
 
 
-@pytest.mark.matrix
 def test_forty_rules_fit_a_few_screens(open_console, tenant):
     tenant.set_rules(*(RULE | {"scope": f"release/service-{number}/**"} for number in range(40)))
     page = open_console("/ui/policies", "approver", viewport=PHONE)
@@ -92,7 +89,6 @@ def test_forty_rules_fit_a_few_screens(open_console, tenant):
     assert page_height(page) < 7 * PHONE["height"]
 
 
-@pytest.mark.matrix
 def test_upstreams_have_short_rows(open_console, make_gateway, upstream):
     make_gateway(tracker_config(upstream.url), {"secret": SECRET})
     assert_short_rows(open_console("/ui/gateway", "auditor", viewport=PHONE), "Upstreams", 1, 90)

@@ -49,6 +49,7 @@ def test_an_invalid_request_names_the_field(tenant, body):
     assert next(iter(body)) in response.text
 
 
+@pytest.mark.matrix
 def test_the_oldest_session_of_a_credential_ends_at_the_limit(tenant):
     unrelated = open_session(tenant.auditor)
     oldest, second, *_, newest = (open_session(tenant.approver) for _ in range(PER_CREDENTIAL + 1))

@@ -55,6 +55,7 @@ CASES = [
 ]
 
 
+@pytest.mark.matrix_except("console.url", "*-https", "sre-approver", "*.secret-*", "pager-secret_file")
 @pytest.mark.parametrize(("config", "words"), CASES, ids=["-".join(words) for _, words in CASES])
 def test_invalid_settings_are_rejected(make_cluster, config, words):
     cluster = make_cluster(1, config=config, start=False)

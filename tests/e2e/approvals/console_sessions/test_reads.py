@@ -93,6 +93,7 @@ def test_runs_are_listed_newest_first_or_by_id(tenant, other):
     assert reader.send("GET", f"/v1/runs?ids={','.join([foreign] * 101)}").status_code in (400, 422)
 
 
+@pytest.mark.matrix
 def test_audit_records_are_paged_newest_first(tenant, other):
     run, foreign = Run(tenant), Run(other)
     for number in range(4):

@@ -56,6 +56,7 @@ def filled(cluster):
     return tenant.auditor, [entry["scope"] for lease in leases for entry in lease["write_set"]]
 
 
+@pytest.mark.matrix_except("", "a/")
 @pytest.mark.parametrize("prefix", PREFIXES)
 def test_scopes_are_rolled_up_below_a_prefix(filled, prefix):
     reader, held = filled
@@ -85,6 +86,7 @@ def test_a_leaf_lists_its_holders_and_waiters(tenant, other, cleanup):
     assert other.admin.items("/v1/scopes") == other.admin.items("/v1/scopes", contains="orders") == []
 
 
+@pytest.mark.matrix
 def test_counts_and_holder_lists_are_limited(tenant):
     hold(tenant, [f"many/{number}" for number in range(150)])
     for _ in range(22):
@@ -94,6 +96,7 @@ def test_counts_and_holder_lists_are_limited(tenant):
     assert (leaf["held"], len(leaf["holders"])) == (22, 20)
 
 
+@pytest.mark.matrix
 def test_a_search_continues_past_the_scopes_that_one_request_examines(tenant):
     for lease in range(82):
         hold(tenant, [f"bulk/{lease}/{number}" for number in range(256)])

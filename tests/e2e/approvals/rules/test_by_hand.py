@@ -3,7 +3,11 @@
 import re
 import shutil
 
+import pytest
+
 from harness import REPOSITORY
+
+pytestmark = pytest.mark.matrix
 
 SCRIPT = REPOSITORY / "examples/guides/curl/approval.sh"
 

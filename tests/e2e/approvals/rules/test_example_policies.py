@@ -59,6 +59,7 @@ def test_the_scopes_of_an_example_plan_can_be_leased(binaries, plan):
         binaries.cli("policy", "check", POLICIES, "--lease", f"{scope}:{mode}", "--max-hold", "60s")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", sorted(WRITES.keys() - NEED_APPROVAL))
 def test_collide_can_lease_the_resources_that_need_no_approval(cluster, tenant, make_target, name):
     cluster.cli("policy", "put", POLICIES, "--if-match", 1, token=tenant.admin.token)

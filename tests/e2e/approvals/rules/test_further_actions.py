@@ -168,7 +168,7 @@ def test_rule_on_the_other_account_causes_the_request(bank):
     assert bank.balances() == {"ann": -1, "vip": 1}
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 def test_approved_delete_covers_its_cascade(bank):
     assert (bank.job(DEVICES, "DELETE", "/devices/edge"), bank.approved) == (None, [(None, ["port/**"])])
     assert bank.ports() == ["uplink"]
@@ -182,12 +182,14 @@ def test_an_approved_route_asks_again_for_an_undeclared_cascade(bank):
     assert bank.ports() == ["uplink"]
 
 
+@pytest.mark.matrix
 def test_a_handler_in_autocommit_mode_asks_for_each_kind_of_held_change(bank):
     assert bank.job([*DEVICES, "sweep/all"], "POST", "/sweeps/all") is None
     assert bank.approved == [(None, ["port/**"]), (None, ["device/**", "port/**"])]
     assert bank.ports() == ["uplink"] and value(bank.db, "SELECT count(*) FROM devices") == 1
 
 
+@pytest.mark.matrix_except("python")
 def test_a_run_once_function_whose_rows_are_held_stays_open_and_names_the_remedy(bank):
     bank.db.execute("INSERT INTO accounts VALUES ('audited')")
     first = bank.once("account/audited", "credit", "POST", "/accounts/audited/credits")
@@ -209,7 +211,7 @@ def test_denial_of_a_covered_row_holds(bank):
     assert (bank.balances(), bank.ports()) == ({}, ["a", "b", "uplink"])
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 def test_gateway_asks_for_what_the_guard_names(bank, binaries, tmp_path, cleanup):
     tenant = bank.tenant
     draft = binaries.cli("gateway", "init", "--guarded", "--name=bank", "--upstream-url", bank.url).stdout

@@ -57,6 +57,7 @@ def renew(run):
     run.lease |= run.api.call("POST", f"/v1/leases/{run.lease['id']}/renew", {})
 
 
+@pytest.mark.matrix_except("rust-*", "*-pattern-exact")
 @pytest.mark.parametrize("lease", ["exact", "subtree"])
 @pytest.mark.parametrize(
     "rules",
@@ -84,6 +85,7 @@ def test_a_star_within_the_leased_scope_is_exact(tenant, put, site):
     assert (put(run, "prod/a"), put(run, "dev/a")) == (HELD, 200)
 
 
+@pytest.mark.matrix_except("rust-*", "*-each")
 @pytest.mark.parametrize(
     "hold", [{"approval": "per_operation"}, {"approval_after": 5}], ids=["each", "budget"]
 )
@@ -105,6 +107,7 @@ def test_an_earlier_lease_must_be_renewed_and_is_then_bound(tenant, put, site):
     assert put(run, "prod/secret") == 200
 
 
+@pytest.mark.matrix_except("*-exact")
 @pytest.mark.parametrize("suffix", ["", "/**"], ids=["exact", "subtree"])
 def test_when_delete_holds_only_deletions(tenant, guards, site, suffix):
     rule = {"scope": "notification-policy/*", "when": ["force", "delete"]}

@@ -63,6 +63,7 @@ def test_a_successor_that_starts_the_operation_gets_its_own_statement(tenant, ma
     assert outcome(successor.deploy(make_target("releases"), operation, statement)) == 200
 
 
+@pytest.mark.matrix_except("option0")
 @pytest.mark.parametrize("option", [{}, {"statement": "at_start"}])
 def test_the_statement_is_withheld_until_the_operation_starts(tenant, make_target, option):
     assert tenant.try_set_rules(GATED | {"statement": "at_approval"}).status_code == 400

@@ -1,5 +1,7 @@
 """Delivery is at least once across leader changes and restarts."""
 
+import pytest
+
 from harness import wait_until
 
 from .support import count, freeze, gated_tenant, request_approval, wait_idle
@@ -26,6 +28,7 @@ def test_messages_survive_a_leader_kill_and_a_restart_of_all_nodes(make_cluster,
     assert pager.verify(pager.wait_accepted(second))["data"]["approval"] == second
 
 
+@pytest.mark.matrix
 def test_a_delivered_message_is_not_sent_again_once_the_cursor_is_committed(make_cluster, pager):
     cluster = make_cluster(config={"webhooks": [pager.config()]})
     pager.respond = lambda _: 503
@@ -47,6 +50,7 @@ def test_a_delivered_message_is_not_sent_again_once_the_cursor_is_committed(make
     assert len(pager.about(old)) == attempts
 
 
+@pytest.mark.matrix
 def test_a_new_webhook_gets_no_earlier_events(make_cluster, pager):
     cluster = make_cluster(1)
     old = freeze(cluster, "old")

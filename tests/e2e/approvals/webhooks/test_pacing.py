@@ -37,6 +37,7 @@ def cluster(make_cluster, pager):
     return make_cluster(1, config={"webhooks": [pager.start().config()]})
 
 
+@pytest.mark.matrix_except("429-seconds")
 @pytest.mark.parametrize(
     ("status", "form"),
     [(429, "seconds"), (503, "seconds"), (503, "date")],
@@ -52,6 +53,7 @@ def test_retry_after_pauses_the_whole_webhook(cluster, pager, status, form):
     assert len(pager.deliveries) == len(reasons) + 1
 
 
+@pytest.mark.matrix
 def test_a_429_without_retry_after_pauses_the_webhook_for_the_backoff(cluster, pager):
     pager.respond = lambda _: 429
     first = freeze(cluster, "first")
@@ -62,6 +64,7 @@ def test_a_429_without_retry_after_pauses_the_webhook_for_the_backoff(cluster, p
     assert gaps(pager.deliveries)[2] >= 4
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("value", ["soon", "-1", "Thu, 01 Jan 2015 00:00:00 GMT"])
 def test_an_invalid_or_past_retry_after_does_not_stop_retries(cluster, pager, value):
     pager.response_headers["Retry-After"] = value
@@ -69,6 +72,7 @@ def test_an_invalid_or_past_retry_after_does_not_stop_retries(cluster, pager, va
     assert gaps(pager.deliveries)[0] >= 1
 
 
+@pytest.mark.matrix
 def test_an_enormous_retry_after_leaves_the_message_queued(cluster, pager):
     pager.response_headers["Retry-After"] = str(2**64 - 1)
     fail_once(cluster, pager, 429)
@@ -77,6 +81,7 @@ def test_an_enormous_retry_after_leaves_the_message_queued(cluster, pager):
     holds_for("nothing is sent", lambda: len(pager.deliveries) == 1, 3)
 
 
+@pytest.mark.matrix
 def test_after_a_pause_messages_go_one_at_a_time_until_the_queue_is_empty(cluster, pager):
     pager.response_headers["Retry-After"] = "3"
     reasons = [fail_once(cluster, pager, 429)]
@@ -92,6 +97,7 @@ def test_after_a_pause_messages_go_one_at_a_time_until_the_queue_is_empty(cluste
     assert min(gaps(pager.deliveries)) < 2
 
 
+@pytest.mark.matrix
 def test_a_410_pauses_the_webhook_and_fails_doctor_but_drops_nothing(cluster, pager):
     reasons = [fail_once(cluster, pager, 410), freeze(cluster, "second")]
     [node] = cluster.nodes

@@ -44,6 +44,7 @@ def test_a_redirect_is_a_failure(tenant, faulty, status):
     assert {each.path for each in faulty.deliveries} == {faulty.path}
 
 
+@pytest.mark.matrix
 def test_a_hanging_receiver_blocks_neither_writes_nor_other_webhooks(cluster, tenant, faulty, receiver):
     wait_idle(cluster, "faulty")
     attempts_ended = count(cluster, "deliveries_total", "faulty")
@@ -63,6 +64,7 @@ def test_a_hanging_receiver_blocks_neither_writes_nor_other_webhooks(cluster, te
         faulty.wait_accepted(approval)
 
 
+@pytest.mark.matrix
 def test_a_request_that_times_out_is_retried(tenant, faulty):
     faulty.respond = lambda _: None
     approval = request_approval(tenant)
