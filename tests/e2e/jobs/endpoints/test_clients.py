@@ -96,7 +96,7 @@ def test_a_failed_200_is_not_written_and_a_lost_response_is_replayed(note):
     assert wait_until("the cluster has the receipt", note.changes) == [(f"note/{note.id}", 1)]
 
 
-@pytest.mark.matrix_except("typescript-mcp")
+@pytest.mark.matrix
 def test_retry_on_conflict_repeats_the_query_and_resends_a_lost_mutation(note):
     note.faults = ["edit", "lose"]
     seen = note.attempt(retries=True)
@@ -104,7 +104,7 @@ def test_retry_on_conflict_repeats_the_query_and_resends_a_lost_mutation(note):
     assert "stale_version" in seen["results"][0]
 
 
-@pytest.mark.matrix_except("python-mcp")
+@pytest.mark.matrix
 def test_a_mutation_waits_for_its_approval(note):
     note.tenant.set_rules({"scope": f"note/{note.id}", "approval": "per_operation"})
     assert (note.attempt(), note.text) == ({"results": ["pending"], "error": "ApprovalPending"}, "")

@@ -11,7 +11,6 @@ import pytest
 
 from harness import Binaries
 from harness.gateway import DROP, Received, Reply
-from harness.selection import first_in_ci
 
 from .history import History
 from .storm import LOSSES, MIGRATIONS, RESTARTS
@@ -33,16 +32,6 @@ SUBJECTS = [
         for sdk, via in product(["python", "typescript"], ["guard", "gateway"])
     ),
 ]
-# Each SDK, and runs with and without the call, under a lease and in a job. Also an agent, and the gateway.
-IN_CI = (
-    "python-loop-job-guard",
-    "python-call-lease-guard",
-    "typescript-call-job-guard",
-    "rust-loop-job-guard",
-    "python-agent-job-guard",
-    "python-loop-lease-gateway",
-    "python-call-job-gateway",
-)
 FIRST_SEED, END_SEED = map(int, os.environ.get("RINGFENCE_HISTORY_SEEDS", "2-8").split("-"))
 subjects = pytest.mark.parametrize("subject", SUBJECTS, ids=str)
 
@@ -59,13 +48,13 @@ def check(testbed: Testbed, subject: Subject, seeds: Sequence[int], more_events:
     assert counts["rejections"], "no write has met a conflict"
 
 
-@pytest.mark.matrix_except(*IN_CI)
+@pytest.mark.matrix_except("python-call-lease-guard")
 @subjects
 def test_a_client_finishes(testbed: Testbed, subject: Subject) -> None:
     check(testbed, subject, [0])
 
 
-@pytest.mark.matrix_except("python-loop-lease-guard")
+@pytest.mark.matrix
 @subjects
 def test_a_client_finishes_after_restarts(testbed: Testbed, subject: Subject) -> None:
     check(testbed, subject, [1], [*MIGRATIONS, *RESTARTS])
@@ -84,14 +73,16 @@ def test_a_draft_of_another_ticket_does_not_excuse_an_old_body_at_the_gateway(te
     assert (draft.kind, retry.kind) == ("draft", "blind retry") and draft.ticket != retry.ticket
 
 
-@pytest.mark.parametrize("style", first_in_ci("call", "loop"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("style", ["call", "loop"])
 def test_the_gateway_recovers_from_losses_behind_it(testbed: Testbed, style: str) -> None:
     subject = Subject("python", style, "job", "upstream")
     subject.play(history := History(testbed, 0, sorted(LOSSES), ["append", "create"], subject.via))
     assert history.storm.injected.keys() == LOSSES
 
 
-@pytest.mark.parametrize("style", first_in_ci("call", "loop"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("style", ["call", "loop"])
 def test_a_client_finishes_after_a_loss_behind_the_gateway_and_a_conflict(
     testbed: Testbed, style: str
 ) -> None:
@@ -126,6 +117,7 @@ def test_a_delayed_copy_commits_only_if_the_gateway_reports_a_success(
     ).fetchall()
 
 
+@pytest.mark.matrix
 def test_a_loop_finishes_after_a_draft_of_its_ticket_at_the_gateway(testbed: Testbed) -> None:
     subject = Subject("python", "loop", "job", "gateway")
     subject.play(history := History(testbed, 1, [], ["draft", "blind retry"], subject.via))

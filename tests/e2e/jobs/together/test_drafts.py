@@ -101,6 +101,7 @@ def test_a_write_takes_its_version_from_the_read_of_another_path(testbed: Testbe
     assert f"cannot be undone {product.resource}" in undo.stdout
 
 
+@pytest.mark.matrix_except("fastapi")
 @pytest.mark.parametrize("shop", ["fastapi", "axum"])
 def test_a_create_needs_no_read_and_is_not_undone(testbed: Testbed, shop: str) -> None:
     client = Client(testbed, f"{testbed.gateway.url}/{shop}")
@@ -111,6 +112,7 @@ def test_a_create_needs_no_read_and_is_not_undone(testbed: Testbed, shop: str) -
     assert undo.returncode == 1 and "cannot be undone products/new" in undo.stdout
 
 
+@pytest.mark.matrix
 def test_a_guarded_write_that_redirects_has_succeeded(testbed: Testbed) -> None:
     client, product = Client(testbed), testbed.products.add()
     client.send("GET", f"/products/{product.id}")
@@ -124,6 +126,7 @@ def test_reads_without_a_version_pass(testbed: Testbed) -> None:
     assert "paths" in Client(testbed).send("GET", "/openapi.json").json()
 
 
+@pytest.mark.matrix_except("fastapi")
 @pytest.mark.parametrize("shop", ["fastapi", "axum"])
 def test_the_guard_accepts_an_approved_undo(
     testbed: Testbed, spawn: Callable[..., Process], shop: str

@@ -7,6 +7,8 @@ import pytest
 from .test_drafts import Client
 from .testbed import Testbed
 
+pytestmark = pytest.mark.matrix
+
 
 def test_a_write_keeps_the_runs_other_approval_at_a_service_without_positions(testbed: Testbed) -> None:
     client, products = Client(testbed), [testbed.products.add() for _ in range(2)]
@@ -22,7 +24,6 @@ def test_a_write_keeps_the_runs_other_approval_at_a_service_without_positions(te
         assert len(testbed.approvals(product)) == 1
 
 
-@pytest.mark.matrix
 def test_an_approval_without_positions_overwrites_no_edit_on_a_route_with_them(testbed: Testbed) -> None:
     client, product = Client(testbed, f"{testbed.gateway.url}/django"), testbed.catalog.add()
     path = f"/products/{product.id}"

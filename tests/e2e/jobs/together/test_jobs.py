@@ -47,6 +47,7 @@ def client(testbed: Testbed) -> Iterator[ringfence.Client]:
         yield client
 
 
+@pytest.mark.matrix_except("plain")
 @pytest.mark.parametrize("upstream", ["fastapi", "plain"])
 def test_an_undo_covers_all_attempts(testbed: Testbed, client: ringfence.Client, upstream: str) -> None:
     first, second = testbed.products.add(), testbed.products.add()
@@ -70,6 +71,7 @@ def test_an_undo_covers_all_attempts(testbed: Testbed, client: ringfence.Client,
     assert testbed.changes(sale.first_id) == {first.resource: 2, second.resource: 1}
 
 
+@pytest.mark.matrix
 def test_a_paused_job_is_undone_only_once_it_is_canceled(testbed: Testbed, client: ringfence.Client) -> None:
     product = testbed.products.add()
     testbed.add_rule(scope=product.resource, approval="none")
@@ -108,6 +110,7 @@ def test_a_job_has_one_budget(testbed: Testbed, client: ringfence.Client) -> Non
     assert product.prices == [90, 80, 70]
 
 
+@pytest.mark.matrix
 def test_a_direct_write_has_no_budget(testbed: Testbed) -> None:
     product = testbed.products.add()
     testbed.add_rule(scope=product.resource, approval_after=2)
@@ -117,6 +120,7 @@ def test_a_direct_write_has_no_budget(testbed: Testbed) -> None:
         assert product.prices == []
 
 
+@pytest.mark.matrix_except("fastapi_upstream-*")
 @pytest.mark.parametrize(("target", "prices"), [("fastapi", [90]), ("fastapi_upstream", [])])
 def test_a_freeze_stops_only_gateway_writes(
     testbed: Testbed, cleanup: ExitStack, target: str, prices: list[int]

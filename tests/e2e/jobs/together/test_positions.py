@@ -47,11 +47,7 @@ CASES = {
     "Busy database": Case(is_database_busy=True),
     "Second edit": Case(rounds=2),
 }
-IN_CI = {
-    ("Guard", "Step", "Read", False),
-    ("Both", "exec", "List", True),
-    ("Both", "exec", "Approval", False),
-}
+IN_CI = {("Both", "exec", "List", True)}
 
 
 class Repricing(Discount):

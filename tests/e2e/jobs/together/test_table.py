@@ -23,13 +23,20 @@ TARGETS = {
     "Gateway": ["plain"],
 }
 WRITERS = {"Step": ["step", "rust"], "Agent": ["agent"], "once": ["once"], "exec": ["exec"]}
-# CI runs every event for these pairs, which include each writer and each heading. The others get only "Edit".
+# These cells always run. They include each heading, each writer and both refusals.
 IN_CI = {
-    ("fastapi", "agent"),
-    ("axum", "rust"),
-    ("fastapi_upstream", "step"),
-    ("plain", "once"),
-    ("plain", "exec"),
+    ("axum", "rust", "Edit"),
+    ("axum", "rust", "Undo"),
+    ("fastapi", "agent", "Edit"),
+    ("fastapi", "once", "Edit"),
+    ("fastapi", "exec", "Edit"),
+    ("fastapi_upstream", "once", "Edit"),
+    ("fastapi_upstream", "step", "Lost response"),
+    ("fastapi_upstream", "step", "Late write"),
+    ("fastapi_upstream", "step", "Approval"),
+    ("fastapi_upstream", "step", "Denial"),
+    ("fastapi_upstream", "step", "Revocation"),
+    ("plain", "exec", "Edit"),
 }
 REMEDY_IF_REFUSED = {"exec": "call this service through the gateway", "once": "outside the run-once function"}
 
@@ -53,7 +60,7 @@ def cells() -> Iterator[object]:
             # The Rust example's worker writes only to a guard.
             if writer == "rust" and target_heading != "Guard":
                 continue
-            marks = [] if (target, writer) in IN_CI or event == "Edit" else [pytest.mark.matrix]
+            marks = [] if (target, writer, event) in IN_CI else [pytest.mark.matrix]
             name = f"{target}-{writer}-{EVENTS[event].__name__}"
             yield pytest.param(Cell(target, writer, event, expected), id=name, marks=marks)
 

@@ -52,7 +52,7 @@ def test_step_does_not_finish_if_its_client_ignores_a_failure(shop, order, lease
     assert order.effects == ["ship first"]
 
 
-@pytest.mark.matrix_except("typescript-*")
+@pytest.mark.matrix
 def test_write_that_the_sdk_refuses_is_not_adopted(order, lease):
     lease.env()
     with pytest.raises(StepError):
@@ -67,6 +67,7 @@ def test_step_does_not_finish_after_a_write_outside_the_write_set(order, lease, 
         lease.step("ship", ship, lease)
 
 
+@pytest.mark.matrix_except("python-*")
 def test_attempt_can_still_resume(order, lease, ship):
     lease.env()
     lease.resume()

@@ -69,7 +69,7 @@ def test_write_waits_for_its_approver(client, order, inbox, pool, rule):
     assert "by air" in str(operation["command"])
 
 
-@pytest.mark.matrix_except("python-pause-guard", "rust-takeover-guard")
+@pytest.mark.matrix_except("python-pause-guard")
 @pytest.mark.parametrize("ending", ["pause", "takeover"])
 def test_later_attempts_continue_the_one_request(order, inbox, ending):
     for attempt in (1, 2):
@@ -87,7 +87,7 @@ def test_later_attempts_continue_the_one_request(order, inbox, ending):
     assert order.effects == ["ship"] and len(inbox.requests()) == 1
 
 
-@pytest.mark.matrix_except("rust-True-next attempt-guard", "typescript-False-next attempt-guard")
+@pytest.mark.matrix_except("typescript-False-next attempt-guard")
 @pytest.mark.parametrize("retry", in_ci(["next attempt", "same attempt"], "next attempt"))
 @pytest.mark.parametrize("has_arrived", [True, False])
 def test_approved_write_without_a_response_needs_no_second_approval(shop, order, inbox, has_arrived, retry):
@@ -153,7 +153,7 @@ def test_changed_version_needs_a_new_approval(shop, order, inbox, is_rejected_fi
     assert order.effects == ["note first", "note edited", "note job"]
 
 
-@pytest.mark.matrix_except("python-*")
+@pytest.mark.matrix
 def test_approval_names_the_guards_version_instead_of_the_applications_etag(shop, order, inbox):
     shop.insert_note(order.name, "first")
     headers = {"If-Match": '"own-etag"', "Ringfence-If-Version": "1"}
@@ -221,6 +221,7 @@ def test_expired_request_is_made_again(order, inbox):
     assert order.effects == ["ship"]
 
 
+@pytest.mark.matrix_except("python-*")
 def test_cancel_ends_the_wait_and_withdraws_the_request(client, order, inbox, pool):
     pool.submit(lambda: inbox.pending() and client.cancel_assignment(order.assignment))
     with pytest.raises(LeaseLost), order.take() as lease:
@@ -228,7 +229,7 @@ def test_cancel_ends_the_wait_and_withdraws_the_request(client, order, inbox, po
     assert order.effects == inbox.requests(state="pending") == []
 
 
-@pytest.mark.matrix_except("typescript-False-guard", "python-True-guard")
+@pytest.mark.matrix_except("typescript-False-guard")
 @pytest.mark.parametrize("has_asked", [False, True])
 def test_step_can_file_a_ticket_instead_of_requesting_approval(order, inbox, upstream, has_asked):
     def attempt(**options):

@@ -88,6 +88,7 @@ def test_delayed_copy_of_a_resolution_does_not_run_the_step_a_third_time(team):
     assert Worker(team, job).begin("pay")["result"] == "null"
 
 
+@pytest.mark.matrix
 def test_bad_input_changes_nothing(team):
     job = change_arguments(team, "ship")
     before = read(team, job)
@@ -137,6 +138,7 @@ def test_job_stays_stuck_until_each_lost_write_is_resolved(team):
     assert "attention" not in read(team, job)
 
 
+@pytest.mark.matrix
 def test_expired_job_stays_stuck_after_its_resolution_until_it_is_assigned(team):
     Worker(team, change_arguments(team, "ship")).release("pause")
     job = expire(team, "ship")

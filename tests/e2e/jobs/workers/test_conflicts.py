@@ -71,7 +71,7 @@ def test_function_is_called_again_until_its_write_has_no_conflict(note):
     assert (note.text, note.invocations) == ("third+job", 3)
 
 
-@pytest.mark.matrix_except("python-*")
+@pytest.mark.matrix
 @guard_in_ci
 def test_step_finishes_if_the_next_call_needs_no_write(note):
     def append_once():
@@ -149,7 +149,7 @@ def test_job_whose_draft_stays_stale_asks_for_a_person(note):
     assert note.order.job["attention"]["cause"] == "stale_step"
 
 
-@pytest.mark.matrix_except("typescript-*")
+@pytest.mark.matrix
 @protected_only
 def test_conflict_after_an_approval_gets_a_new_one(note, inbox):  # noqa: F811
     for edit in ("second", None):
@@ -187,7 +187,7 @@ def test_lost_write_is_resent_without_another_call(note, shop, fault):
     assert len({each.headers["Idempotency-Key"] for each in shop.front.writes}) == 1
 
 
-@pytest.mark.matrix_except("python-protected*")
+@pytest.mark.matrix
 @each_service
 def test_conflict_of_a_resend_leads_to_another_call(note, shop):
     note.edits = ["second"]
@@ -197,6 +197,7 @@ def test_conflict_of_a_resend_leads_to_another_call(note, shop):
     assert (note.text, note.invocations) == ("second+job", 2)
 
 
+@pytest.mark.matrix
 @protected_only
 def test_busy_service_leads_to_another_call(note, shop):
     shop.script_writes(BUSY)
@@ -220,7 +221,7 @@ def test_write_that_stays_unknown_is_not_repeated(note, shop):
     assert (note.text, note.invocations, len(shop.front.writes)) == ("first+job", 1, 9)
 
 
-@pytest.mark.matrix_except("typescript-*")
+@pytest.mark.matrix
 @guard_in_ci
 def test_function_of_a_later_attempt_can_catch_the_earlier_write(note):
     def append_and_fail():
@@ -245,10 +246,8 @@ def create(note, lease, text):
         return list(earlier.created)
 
 
+@pytest.mark.matrix_except("rust-replay-True-protected")
 @protected_only
-@pytest.mark.matrix_except(
-    "python-replay-False-protected", "rust-replay-True-protected", "typescript-not stored-False-protected"
-)
 @pytest.mark.parametrize("is_edited", [False, True])
 @pytest.mark.parametrize("retry", ["replay", "not stored", "other request"])
 def test_job_edits_the_row_of_its_lost_creation(new_note, shop, retry, is_edited):

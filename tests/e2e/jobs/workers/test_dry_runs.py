@@ -116,7 +116,7 @@ def test_an_approved_write_runs_once_more(order, inbox, attempt):
     assert order.effects == ["air"] and len(inbox.requests()) == 1
 
 
-@pytest.mark.matrix_except("rust")
+@pytest.mark.matrix
 def test_a_denied_write_does_not_run_again_but_a_changed_one_asks(approver, order, inbox, attempt):
     approver.deny(inbox.pending()["id"], "too late")
     assert attempt() == attempt() == (ApprovalDenied, 0)
@@ -146,7 +146,7 @@ def test_a_write_asks_again_with_one_dry_run_after_an_edit(stock, order, inbox, 
     assert "data changed" in inbox.requests(state="consumed")[0]["effect"]
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 def test_a_write_asks_again_for_a_further_held_change(tenant, stock, order, inbox):
     def attempt():
         stock.runs = 0

@@ -57,7 +57,7 @@ def depot(postgres, tenant):
             yield SimpleNamespace(via="guard", front=SimpleNamespace(url=url), db=db, sizes=sizes)
 
 
-@pytest.mark.matrix_except("rust")
+@pytest.mark.matrix
 def test_an_approved_write_of_50_rows_passes_nginx(tenant, approver, new_order, depot):
     order = new_order(depot, scope=lambda resource: f"{resource}/**")
     depot.db.execute("INSERT INTO parcels SELECT %s, unnest(%s::text[]), 'none'", [order.name, IDS])

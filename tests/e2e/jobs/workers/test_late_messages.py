@@ -5,7 +5,6 @@ from ringfence import AssignmentError, AssignmentPaused, Conflict
 from ringfence._job.cancel import MAX_FAILED_TAKES, FailedTakes
 
 from harness import wait_until
-from harness.selection import in_ci
 
 from .driver import Crash
 from .marks import guard_only
@@ -32,6 +31,7 @@ def fail_delivery(order, assignment):
     order.assignment = latest
 
 
+@pytest.mark.matrix_except("paused-*")
 @guard_only
 def test_failed_delivery_does_not_cancel_the_continuation(outdated):
     order, first = outdated
@@ -42,6 +42,7 @@ def test_failed_delivery_does_not_cancel_the_continuation(outdated):
     assert order.effects == ["ship"]
 
 
+@pytest.mark.matrix_except("paused-*")
 @guard_only
 def test_handler_can_spare_the_continuation_without_a_take(outdated):
     order, first = outdated
@@ -51,7 +52,7 @@ def test_handler_can_spare_the_continuation_without_a_take(outdated):
     assert order.job["state"] == "canceled"
 
 
-@pytest.mark.matrix_except("python-expired-*", "typescript-paused-*")
+@pytest.mark.matrix_except("typescript-paused-*")
 @guard_only
 @pytest.mark.parametrize("canceler", ["other client", "no failed take", "declared"])
 def test_any_other_cancel_by_the_first_id_ends_the_job(client, driver, outdated, canceler):
@@ -69,6 +70,7 @@ def test_any_other_cancel_by_the_first_id_ends_the_job(client, driver, outdated,
     assert order.job["state"] == "canceled"
 
 
+@pytest.mark.matrix_except("*-open-*")
 @guard_only
 @pytest.mark.parametrize("state", ["open", "paused"])
 def test_failed_delivery_still_cancels_its_own_assignment(order, state):
@@ -82,6 +84,7 @@ def test_failed_delivery_still_cancels_its_own_assignment(order, state):
     assert order.job["state"] == "canceled"
 
 
+@pytest.mark.matrix
 @guard_only
 def test_failure_no_longer_counts_once_the_client_has_paused_the_job(order):
     first = order.assignment
@@ -92,8 +95,9 @@ def test_failure_no_longer_counts_once_the_client_has_paused_the_job(order):
     assert order.job["state"] == "canceled"
 
 
+@pytest.mark.matrix
 @guard_only
-@pytest.mark.parametrize("has_failed_before", in_ci([False, True], False))
+@pytest.mark.parametrize("has_failed_before", [False, True])
 def test_duplicate_of_a_paused_job_does_not_keep_its_first_id_from_canceling(
     client, order, has_failed_before
 ):

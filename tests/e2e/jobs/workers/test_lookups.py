@@ -21,7 +21,7 @@ def lookups(server):
     return [each for each in server.requests if "Ringfence-Lookup" in each.headers]
 
 
-@pytest.mark.matrix_except("typescript-*")
+@pytest.mark.matrix
 @guard_only
 def test_lookup_has_the_credentials_of_a_write_or_of_the_workers_client(shop, order, upstream, driver):
     def authenticate(request):
@@ -61,6 +61,7 @@ def test_credentials_of_a_write_reach_only_its_origin(shop, order, upstream, dri
         assert upstream.url in line
 
 
+@pytest.mark.matrix_except("rust-*")
 @guard_only
 def test_lookup_is_retried(shop, order):
     with order.take() as lease:

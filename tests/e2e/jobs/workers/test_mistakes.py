@@ -17,11 +17,7 @@ from .shop import INVALID
 
 # After a later crash the step is replayed, so it sends no card.
 @pytest.mark.matrix_except(
-    "python-guard-later crash-",
-    "rust-guard-crash-",
-    "python-guard-crash-invalid",
-    "python-guard-lost response-",
-    "typescript-guard-lost response-invalid",
+    "python-guard-lost response-", "typescript-guard-lost response-invalid", "rust-guard-crash-"
 )
 @pytest.mark.parametrize(
     ("fault", "retried_card"), [("later crash", ""), *product(["crash", "lost response"], ["", INVALID])]
@@ -72,13 +68,7 @@ def test_refusal_before_a_fallback_is_replayed_until_a_person_resolves_it(shop, 
         assert pay_by_card(order, lease) == 201
 
 
-@pytest.mark.matrix_except(
-    "rust-throttled-guard",
-    "typescript-stale-guard",
-    "python-undone-guard",
-    "python-no later write-guard",
-    "python-called again later-guard",
-)
+@pytest.mark.matrix_except("python-no later write-guard")
 @guard_only
 @pytest.mark.parametrize("case", ["throttled", "stale", "undone", "no later write", "called again later"])
 def test_other_refusals_are_retried(shop, order, case):
@@ -99,7 +89,7 @@ def test_other_refusals_are_retried(shop, order, case):
         assert pay_by_card(order, lease) == 201
 
 
-@pytest.mark.matrix_except("*-typescript")
+@pytest.mark.matrix
 @needs("once")
 @guard_only
 def test_run_once_function_without_effect_does_not_run_again_after_its_fallback(order):
@@ -195,9 +185,7 @@ def test_step_that_reads_or_writes_through_the_sdk_or_is_rerunnable_finishes(sho
     assert order.effects == ["pay", "reserve"] and order.job["state"] == "finished"
 
 
-@pytest.mark.matrix_except(
-    "python-0-reserve-missing0-guard", "python-0-pay-missing1-guard", "rust-1-pay-missing2-guard"
-)
+@pytest.mark.matrix
 @guard_only
 @pytest.mark.parametrize(
     ("kept", "redone", "missing"),
@@ -219,6 +207,7 @@ def test_redo_warns_only_of_writes_that_are_still_missing(shop, order, driver, k
     assert set(re.findall(r"step '(\w+)'.* was lost in a restore", driver.log)) == missing
 
 
+@pytest.mark.matrix
 @gateway_only
 def test_advice_for_an_unknown_write_starts_with_what_helps(shop, order):
     def pay():

@@ -60,7 +60,7 @@ def test_function_that_has_found_its_object_waits_for_the_declaration_and_runs_o
     assert signup.mails == 1 and order.job["state"] == "finished"
 
 
-@pytest.mark.matrix_except("*-typescript")
+@pytest.mark.matrix
 def test_creation_that_has_lost_a_race_is_drafted_again(shop, order):
     def attempt():
         def draft():
@@ -89,7 +89,7 @@ def test_accept_must_list_rejections(order, lease):
         in_once(order, lease, pytest.fail, accept=[503])
 
 
-@pytest.mark.matrix_except("returns-guard-typescript", "raises-guard-python")
+@pytest.mark.matrix_except("raises-guard-python")
 @pytest.mark.parametrize("error", [WriteRejected, httpx.HTTPStatusError], ids=["returns", "raises"])
 def test_stale_write_is_not_done_and_its_draft_runs_again(shop, order, error):
     def draft():
@@ -113,6 +113,7 @@ def test_stale_write_is_not_done_and_its_draft_runs_again(shop, order, error):
     assert order.effects == ["note first", "note edited", "note job"]
 
 
+@pytest.mark.matrix
 def test_rejected_write_of_a_resumed_attempt_can_be_corrected(order, lease):
     lease.resume()
     with pytest.raises(WriteRejected):
@@ -121,6 +122,7 @@ def test_rejected_write_of_a_resumed_attempt_can_be_corrected(order, lease):
     assert order.effects == ["pay"]
 
 
+@pytest.mark.matrix
 def test_spent_key_is_replaced_in_the_next_call(shop, order, lease):
     problem = {"error": "fingerprint_conflict", "state": "failed"}
     shop.front.script(Reply(422, problem, {"Content-Type": "application/problem+json"}))
@@ -130,6 +132,7 @@ def test_spent_key_is_replaced_in_the_next_call(shop, order, lease):
     assert len({each.headers["Idempotency-Key"] for each in shop.front.writes}) == 2
 
 
+@pytest.mark.matrix_except("write-*")
 @pytest.mark.parametrize("other", ["write", "lost write", "nested call"])
 def test_function_with_another_effect_does_not_run_again(new_order, shop, upstream, other):
     def pay():

@@ -95,8 +95,8 @@ def test_finished_write_is_not_taken_for_lost_and_only_its_selector_is_stored(or
     assert not any(text in recorded for text in (SECRET, "north-of-eu", "cvv", "x-trace-id"))
 
 
-@pytest.mark.matrix_except("rust-token-guard", "typescript-store-guard")
-@pytest.mark.parametrize("route", in_ci(ROUTES, "token", "store"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("route", ROUTES)
 def test_undo_of_an_unknown_write_is_not_skipped(order, router, route):
     def undo():
         lease.step("recall", lambda: order.write(lease, f"recall{query}", headers=headers), undoes="ship")
@@ -133,7 +133,7 @@ def test_route_is_recorded_before_a_worker_can_be_killed(order, router, has):
     assert ["ringfence-selects", ""] in recorded[0]["withheld"]
 
 
-@pytest.mark.matrix_except("python-*")
+@pytest.mark.matrix
 def test_one_database_costs_a_few_probes_and_a_later_write_to_another_is_noticed(order, router):
     with suppress(Crash), order.take() as lease:
         for number in range(6):
@@ -160,7 +160,7 @@ def test_retry_behind_a_login_can_have_a_new_token_but_not_another_database(orde
     assert router.shipments == (1, 0)
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 def test_renewed_token_after_a_restart_needs_the_remedy_in_its_error(order, router):
     router.fail_to_ship("lost request", "", TOKEN)
     router.rename_guard, renewed = lambda guard: guard + "0", bearer("renewed-eu")
@@ -173,7 +173,7 @@ def test_renewed_token_after_a_restart_needs_the_remedy_in_its_error(order, rout
     assert router.shipments == (0, 1)
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 def test_selector_behind_a_login_is_found_after_the_write(order, router):
     router.logs_in = bool
     with suppress(Crash), order.take() as lease:
@@ -183,7 +183,7 @@ def test_selector_behind_a_login_is_found_after_the_write(order, router):
     assert order.outcomes == ["done"]
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 def test_empty_declaration_sends_no_probes_and_overrules_earlier_ones(order, router):
     router.fail_to_ship("lost request", "", TOKEN)
     with order.take(routing=[]) as lease:
@@ -208,7 +208,7 @@ def test_step_can_fail_over_to_another_region_of_the_same_database_only(order, r
     assert router.shipments == (1, 0)
 
 
-@pytest.mark.matrix_except("python-*")
+@pytest.mark.matrix
 @needs("take without a client")
 def test_resumed_write_that_no_lookup_can_reach_is_repeated_under_its_key(order, router):
     router.faults.append("lost response")
@@ -221,8 +221,8 @@ def test_resumed_write_that_no_lookup_can_reach_is_repeated_under_its_key(order,
     assert router.shipments == (0, 1)
 
 
-@pytest.mark.matrix_except("typescript-*")
-@pytest.mark.parametrize("fault", ["lost request", pytest.param("lost response", marks=pytest.mark.matrix)])
+@pytest.mark.matrix
+@pytest.mark.parametrize("fault", ["lost request", "lost response"])
 def test_single_use_tokens_reach_their_writes_although_the_workers_client_passes_the_login(
     order, router, fault
 ):
@@ -239,7 +239,7 @@ def test_single_use_tokens_reach_their_writes_although_the_workers_client_passes
     assert order.effects == ["ship", "bill"]
 
 
-@pytest.mark.matrix_except("typescript-*")
+@pytest.mark.matrix
 def test_replicas_with_their_own_ids_are_not_taken_for_several_databases(order, router):
     replicas = itertools.cycle(range(9))
     router.rename_guard = lambda _: f"replica-{next(replicas)}"
@@ -253,8 +253,8 @@ def test_replicas_with_their_own_ids_are_not_taken_for_several_databases(order, 
     assert router.shipments == (2, 0)
 
 
-@pytest.mark.matrix_except("rust-*")
-@pytest.mark.parametrize("kind_of_id", in_ci(["random", "physical copy"], "physical copy"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind_of_id", ["random", "physical copy"])
 def test_databases_are_told_apart_by_ids_that_stay_different(order, router, kind_of_id):
     prefix = "db.original." if kind_of_id == "physical copy" else ""
     router.rename_guard = lambda guard: prefix + guard.replace(".", "")

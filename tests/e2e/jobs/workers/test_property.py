@@ -140,9 +140,7 @@ def run_job(has, new_order, relay, shop):
     return run
 
 
-@pytest.mark.matrix_except(
-    "python-guard-*", "typescript-guard-*", "rust-guard-*-Steps", "python-explicit-*-Steps"
-)
+@pytest.mark.matrix_except("python-guard-*-Steps", "typescript-guard-*-Steps", "rust-guard-*-Steps")
 @pytest.mark.parametrize("style", [Steps, Resuming])
 @pytest.mark.parametrize("seeds", [range(2, 4), pytest.param(range(4, 62), marks=pytest.mark.long)], ids=str)
 def test_job_finishes_with_each_effect_once(run_job, style, seeds):

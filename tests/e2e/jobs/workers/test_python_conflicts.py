@@ -87,7 +87,7 @@ def note(new_note):
     return new_note
 
 
-@pytest.mark.matrix_except("httpx-protected", "httpx2-async-transparent", "requests-protected")
+@pytest.mark.matrix_except("httpx-protected")
 @each_service
 @each_library
 def test_each_library_resolves_a_conflict_and_resends_a_lost_write(lease, note, shop, library):
@@ -102,6 +102,7 @@ def test_each_library_resolves_a_conflict_and_resends_a_lost_write(lease, note, 
     assert len(note.keys) == 5 and len(set(note.keys[1:])) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("library", [httpx.Client, requests.Session])
 def test_other_requests_of_the_client_are_not_resent(lease, note, shop, library):
     with library() as http:
@@ -112,6 +113,7 @@ def test_other_requests_of_the_client_are_not_resent(lease, note, shop, library)
             note.write("outside")
 
 
+@pytest.mark.matrix_except("httpx")
 @each_library
 def test_write_that_never_left_is_the_function_s_to_handle(lease, note, library):
     note.request, note.url = SENDERS[library], f"http://127.0.0.1:{reserve_port()}/notes/1"
@@ -147,6 +149,7 @@ def test_lost_creation_names_its_resource_and_can_be_edited(lease, new_note, sho
     assert new_note.write("edited").status_code == 200
 
 
+@pytest.mark.matrix
 def test_run_edits_the_row_of_a_creation_that_it_has_retried_itself(new_note, shop):
     shop.script_writes(shop.lose_response)
     with pytest.raises(httpx.TransportError):
@@ -154,6 +157,7 @@ def test_run_edits_the_row_of_a_creation_that_it_has_retried_itself(new_note, sh
     assert [new_note.write("new", "POST").status_code, new_note.write("edited").status_code] == [201, 200]
 
 
+@pytest.mark.matrix
 def test_last_rejection_is_raised_with_its_changes(lease, note, monkeypatch):
     monkeypatch.setattr(conflicts, "MAX_INVOCATIONS", 2)
     note.edits = ["second", "third"]
@@ -162,6 +166,7 @@ def test_last_rejection_is_raised_with_its_changes(lease, note, monkeypatch):
     assert error.value.status == 412 and isinstance(error.value.__cause__, httpx.HTTPStatusError)
 
 
+@pytest.mark.matrix
 def test_busy_write_does_not_count_as_lost(lease, note, shop, pool):
     def append():
         # After another task's write, an equal copy of a lost one would be refused as ambiguous.
@@ -184,6 +189,7 @@ def test_loss_of_the_lease_ends_the_calls(lease, note, shop):
     assert note.invocations == 1
 
 
+@pytest.mark.matrix
 def test_search_by_post_resolves_a_conflict_only_in_the_function(lease, note, shop):
     def search():
         url, auth = f"{shop.front.url}/search", ringfence.GuardAuth(lease, read=True)
@@ -381,6 +387,7 @@ def test_rejected_body_passes_after_a_read_unless_it_erases_the_other_edit(note,
     assert rejected.json()["same_body"] and "retry_on_conflict" in rejected.text and note.text == "person"
 
 
+@pytest.mark.matrix
 def test_write_waits_as_long_as_a_restarted_guard_asks_before_it_renews(note, shop, monkeypatch):
     async def pause(lease, delay_s, blocking):
         pauses.append((delay_s, lease.hold.grant))

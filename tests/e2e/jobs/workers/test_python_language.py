@@ -91,6 +91,7 @@ def test_cancel_reaches_a_job_through_an_expired_id(client):
         client.take(second).acquire()
 
 
+@pytest.mark.matrix_except("X-Pool")
 @pytest.mark.parametrize("routing", ["X-Pool", ["X-Pool: b"], ["?pool"], [""]])
 def test_routing_must_list_names(client, routing):
     with pytest.raises(ringfence.InvalidRequest, match="routing"):
@@ -145,6 +146,7 @@ def test_caught_failure_to_pause_does_not_pass_for_a_finish(shop, order):
             lease.pause()
 
 
+@pytest.mark.matrix
 @guard_only
 def test_recorded_refusal_reaches_the_handler_of_the_first_attempt(shop, order):
     for text in (INVALID, ""):
@@ -179,6 +181,7 @@ def test_result_is_replayed_with_its_type_or_rejected_at_once(order):
         lease.step("result", lambda: object(), rerunnable=True)
 
 
+@pytest.mark.matrix_except("guard")
 @pytest.mark.anyio
 async def test_concurrent_steps_share_an_adapter(cluster, tenant, shop, order):
     async def comment(name):

@@ -32,6 +32,7 @@ def lease(order):
     lease.release()
 
 
+@pytest.mark.matrix_except("guard-*")
 @each_library
 def test_truncated_response_counts_as_lost(shop, order, lease, library):
     order.request = SENDERS[library]
@@ -54,6 +55,7 @@ def test_truncated_response_counts_as_lost(shop, order, lease, library):
     assert order.rows == {number: "ship first"}
 
 
+@pytest.mark.matrix_except("guard-httpx", "explicit-requests")
 @each_library
 def test_refused_or_rejected_write_raises(order, lease, library):
     order.request = SENDERS[library]
@@ -66,6 +68,7 @@ def test_refused_or_rejected_write_raises(order, lease, library):
     assert raised.value.status == 400 and order.effects == ["first"]
 
 
+@pytest.mark.matrix_except("requests-*")
 @guard_only
 @each_library
 def test_request_is_resent_under_a_new_key(shop, order, lease, library):
@@ -75,6 +78,7 @@ def test_request_is_resent_under_a_new_key(shop, order, lease, library):
     assert order.outcomes == ["not_done", "done"]
 
 
+@pytest.mark.matrix_except("guard-httpx")
 @each_library
 @guard_in_ci
 def test_resumed_writes_are_recorded(shop, order, lease, library):
@@ -87,6 +91,7 @@ def test_resumed_writes_are_recorded(shop, order, lease, library):
     assert [write.outcome for write in lease.resume().writes] == ["done", "done", "not_done"]
 
 
+@pytest.mark.matrix_except("httpx-*", "requests-*")
 @guard_only
 @each_library
 def test_redirect_is_judged_by_the_response_to_the_write(shop, order, lease, library):
@@ -103,6 +108,7 @@ def test_redirect_is_judged_by_the_response_to_the_write(shop, order, lease, lib
     assert order.outcomes == ["done", "done", "unknown"]
 
 
+@pytest.mark.matrix_except("guard-*")
 @pytest.mark.parametrize("library", ["httpx", "requests"])
 def test_request_object_can_be_resent_only_in_its_step(shop, order, lease, library, cleanup):
     http, sends = cleanup.enter_context(requests.Session()), []
@@ -140,6 +146,7 @@ def test_rejection_of_a_transports_retry_leaves_the_write_unknown(shop, order, l
     assert order.outcomes == ["unknown"]
 
 
+@pytest.mark.matrix_except("httpx2-*")
 @guard_only
 @pytest.mark.parametrize("library", ["httpx2", "requests", "function"])
 def test_lookup_passes_the_services_authentication(shop, order, cleanup, library):
@@ -160,6 +167,7 @@ def test_lookup_passes_the_services_authentication(shop, order, cleanup, library
         assert lease.resume().writes[0].outcome == "done"
 
 
+@pytest.mark.matrix_except("httpx-*", "requests-*")
 @guard_only
 @each_library
 def test_approved_write_is_resent_with_its_statement(tenant, approver, order, pool, library):

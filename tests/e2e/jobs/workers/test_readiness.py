@@ -82,6 +82,7 @@ def test_listed_worker_continues_a_ready_job_with_its_options(team, connect):
             call(first)
 
 
+@pytest.mark.matrix
 def test_duplicate_messages_neither_replace_a_worker_nor_strand_its_job(team, connect):
     """The handler is the one that the reference describes under "Use any queue"."""
     client = connect()
@@ -133,6 +134,7 @@ def test_commands_show_and_continue_a_ready_job(team):
     Worker(team, continued).release("finish")
 
 
+@pytest.mark.matrix
 def test_wait_ends_for_a_job_that_cannot_become_ready(team, connect):
     client = connect()
     paused, canceled = (client.assign_job(name, f"orders/{name}") for name in ("paused", "canceled"))
@@ -165,6 +167,7 @@ def test_wait_outlasts_an_election_that_exceeds_the_timeout(team, connect, relay
     assert waiting.result(60)["is_ready"]
 
 
+@pytest.mark.matrix
 def test_job_is_stuck_after_three_attempts_without_a_write_until_its_next(cluster, team, connect):
     client, job = connect(), assign(team, "loop")
     for _ in range(3):
@@ -178,6 +181,7 @@ def test_job_is_stuck_after_three_attempts_without_a_write_until_its_next(cluste
     assert list(client.jobs(state="stuck")) == []
 
 
+@pytest.mark.matrix_except("explicit-False")
 @pytest.mark.parametrize("raises", [True, False])
 @gateway_only
 def test_task_pauses_for_the_request_of_a_gateway_write(client, tenant, shop, raises):
@@ -197,6 +201,7 @@ def test_task_pauses_for_the_request_of_a_gateway_write(client, tenant, shop, ra
     assert order.effects == ["ship"]
 
 
+@pytest.mark.matrix_except("explicit-False")
 @pytest.mark.parametrize("raises", [True, False])
 @gateway_only
 def test_queues_do_not_retry_the_denial_of_a_gateway_write(client, approver, tenant, shop, raises):

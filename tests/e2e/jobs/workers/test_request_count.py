@@ -50,7 +50,7 @@ def test_five_writes_take_12_requests(order, unassigned, assign_and_take, relay)
         assign_and_take(unassigned, order.resource)
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 def test_five_writes_take_12_requests_after_the_one_that_assigns_them(order, relay, client):
     with order.take(url=relay.url) as lease:
         for step in STEPS:
@@ -59,6 +59,7 @@ def test_five_writes_take_12_requests_after_the_one_that_assigns_them(order, rel
     assert client.get_run(order.job["attempts"][0]["run"])["state"] == "ended"
 
 
+@pytest.mark.matrix_except("*/assignments-*")
 @pytest.mark.parametrize("path", ["/assignments", "/finish"])
 def test_lost_response_is_replayed(order, unassigned, assign_and_take, relay, path):
     drops = [DROP]

@@ -21,6 +21,7 @@ def label(request):
     return request.path
 
 
+@pytest.mark.matrix_except("rust-guard")
 @pytest.mark.parametrize("kind", SEQUENCES)
 def test_job_makes_exactly_these_requests(kind, shop, order, relay):
     def note_cluster(request):

@@ -105,11 +105,7 @@ def router(upstream, order, eu):
 
 
 @pytest.mark.matrix_except(
-    "python-header-guard",
-    "python-query credential-guard",
-    "typescript-credential-guard",
-    "typescript-query-guard",
-    "rust-declared header-guard",
+    "python-query credential-guard", "typescript-credential-guard", "rust-credential-guard"
 )
 @pytest.mark.parametrize("route", ROUTES)
 def test_finished_write_is_not_taken_for_lost_and_no_credential_is_stored(
@@ -125,7 +121,9 @@ def test_finished_write_is_not_taken_for_lost_and_no_credential_is_stored(
     assert SECRET not in str([each.body for each in relay.requests]) + driver.log
 
 
-@pytest.mark.matrix_except("typescript-*")
+@pytest.mark.matrix_except(
+    "typescript-lost response-done-header-*", "typescript-lost request-unknown-credential-*"
+)
 @pytest.mark.parametrize(
     ("fault", "outcome", "route"),
     [
@@ -144,6 +142,7 @@ def test_unknown_write_is_settled_only_by_its_own_database(order, router, route,
     assert router.shipments == (0, 1)
 
 
+@pytest.mark.matrix_except("rust-*")
 @pytest.mark.parametrize(("credential", "outcome"), [(SECRET, "done"), ("another-secret", "unknown")])
 def test_workers_client_can_supply_the_credential(order, router, credential, outcome):
     router.fail_to_ship("lost response", *ROUTES["credential"])
@@ -151,7 +150,7 @@ def test_workers_client_can_supply_the_credential(order, router, credential, out
     assert order.outcomes == [outcome]
 
 
-@pytest.mark.matrix_except("typescript-header-guard", "python-credential-guard")
+@pytest.mark.matrix_except("python-credential-guard")
 @some_routes
 def test_retry_is_not_sent_to_another_database(order, router, route):
     router.fail_to_ship("lost response", *ROUTES[route])
@@ -161,6 +160,7 @@ def test_retry_is_not_sent_to_another_database(order, router, route):
     assert router.shipments == (0, 1)
 
 
+@pytest.mark.matrix_except("*-header-*")
 @some_routes
 def test_loss_in_the_second_database_is_found(order, router, eu, route):
     with pytest.raises(ringfence.WriteLost), order.take() as lease:
@@ -169,7 +169,7 @@ def test_loss_in_the_second_database_is_found(order, router, eu, route):
             db.execute("DELETE FROM ringfence.operations")
 
 
-@pytest.mark.matrix_except("python-*")
+@pytest.mark.matrix
 def test_resumed_job_sees_its_routed_write(order, router):
     router.faults.append("lost response")
     with pytest.raises(OutcomeUnknown), order.take() as lease:
@@ -185,9 +185,7 @@ def refused_key(send, *arguments):
     return re.search(r"Idempotency-Key to (\S+)", str(raised.value))[1]
 
 
-@pytest.mark.matrix_except(
-    "header-typescript-guard", "declared header-python-guard", "credential-typescript-guard"
-)
+@pytest.mark.matrix_except("declared header-python-guard", "header-typescript-guard")
 @needs("resumed keys")
 @pytest.mark.parametrize("route", ["header", "declared header", "credential"])
 def test_equal_write_on_another_route_is_not_a_retry(order, router, route):
@@ -210,7 +208,7 @@ def test_equal_write_on_another_route_is_not_a_retry(order, router, route):
     assert router.shipments == (1, 1)
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 def test_new_declared_credential_is_accepted_if_its_database_has_the_write(order, router):
     router.needs_credential = True
     router.fail_to_ship("lost response", "", {"Authorization": "Bearer first"})
@@ -223,7 +221,7 @@ def headers_of(attempt):
     return {"Authorization": f"Bearer token-{attempt}", "X-Trace-Id": str(attempt)}
 
 
-@pytest.mark.matrix_except("python-current-guard", "rust-0.1.5-guard")
+@pytest.mark.matrix
 @pytest.mark.parametrize("first_sdk", ["current", "0.1.5"])
 def test_retry_after_an_outage_can_have_a_new_token_and_trace_id(request, order, router, upstream, first_sdk):
     router.needs_credential, upstream.default = True, Reply(503)
@@ -263,7 +261,7 @@ def test_single_use_token_reaches_its_write_and_only_routing_values_are_stored(s
     assert order.job["history"][0]["route"] == {"headers": [], "query": ["shard=2"], "withheld": []}
 
 
-@pytest.mark.matrix_except("rust-not_done-guard", "typescript-lost-guard")
+@pytest.mark.matrix_except("typescript-lost-guard")
 @pytest.mark.parametrize("faults", [["lost response"], []], ids=["not_done", "lost"])
 def test_resumed_write_that_a_lookup_has_missed_is_not_applied_twice(order, router, faults):
     """The credential is not declared, so the second attempt looks in the wrong database."""
@@ -285,7 +283,7 @@ def test_resumed_write_that_a_lookup_has_missed_is_not_applied_twice(order, rout
     assert router.shipments == (0, 2)
 
 
-@pytest.mark.matrix_except("rust-start-other-guard", "rust-stop-start-guard")
+@pytest.mark.matrix
 @pytest.mark.parametrize(("action", "name"), [("start", "other"), ("stop", "start")])
 def test_other_resumed_write_is_new_and_the_history_keeps_its_order(order, router, action, name):
     router.faults.append("lost request")
@@ -300,7 +298,7 @@ def test_other_resumed_write_is_new_and_the_history_keeps_its_order(order, route
     assert order.outcomes == ["not_done", "done", "done"]
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 def test_one_database_settles_writes_without_their_token_after_a_restart(shop, order, router, upstream):
     def restarted(request):
         reply = router.respond(request)

@@ -58,7 +58,7 @@ def rejected(driver):
     return rejected
 
 
-@pytest.mark.matrix_except("python-guard", "rust-transparent")
+@pytest.mark.matrix_except("python-guard")
 @with_reads
 def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     with order.take() as lease:
@@ -93,7 +93,7 @@ def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note,
     assert note.text == "edited+job"
 
 
-@pytest.mark.matrix_except("python-same attempt-guard", "rust-next attempt-transparent")
+@pytest.mark.matrix_except("python-same attempt-guard")
 @pytest.mark.parametrize("retry", ["same attempt", "next attempt"])
 @with_reads
 def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected, retry):
@@ -114,7 +114,7 @@ def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected,
     assert note.text == "edited+job"
 
 
-@pytest.mark.matrix_except("python-guard", "rust-transparent")
+@pytest.mark.matrix
 @with_reads
 def test_advice_is_logged_if_the_function_raises(order, note, driver):
     with order.take() as lease:
@@ -126,7 +126,7 @@ def test_advice_is_logged_if_the_function_raises(order, note, driver):
     assert "draft --again" in driver.log
 
 
-@pytest.mark.matrix_except("python-guard", "rust-transparent")
+@pytest.mark.matrix_except("rust-transparent")
 def test_step_that_has_written_is_never_reset(order, note):
     def first_save():
         note.save(lease, note.draft(lease))
@@ -143,7 +143,7 @@ def test_step_that_has_written_is_never_reset(order, note):
     assert order.effects == ["note first", "note first+job", "note edited", "note edited+job"]
 
 
-@pytest.mark.matrix_except("python-guard", "rust-transparent")
+@pytest.mark.matrix
 def test_job_that_drafts_afresh_passes_after_replaying_a_write(order, note):
     with order.take() as lease:
         lease.step("first", lambda: note.save(lease, note.draft(lease)) or "saved")

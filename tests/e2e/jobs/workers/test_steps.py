@@ -15,7 +15,7 @@ from .marks import guard_in_ci, guard_only
 from .shop import INVALID
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 @guard_in_ci
 def test_retry_sets_another_status(order):
     for last in ("failed", "done"):
@@ -38,11 +38,7 @@ def test_retry_adds_a_write_before_an_earlier_one(order):
 
 
 @pytest.mark.matrix_except(
-    "guard-python-True-credit",
-    "guard-python-False-*=late",
-    "guard-typescript-True-*=delayed",
-    "guard-rust-False-*=delayed",
-    "explicit-rust-True-*=delayed",
+    "guard-python-False-*=late", "guard-typescript-True-*=delayed", "explicit-rust-True-*=delayed"
 )
 @pytest.mark.parametrize("retry", ["refund?reason=late", "refund?reason=delayed", "credit"])
 @pytest.mark.parametrize("has_arrived", [True, False])
@@ -56,10 +52,7 @@ def test_reworded_retry_has_one_effect_and_learns_its_id(shop, order, retry, has
 
 
 @pytest.mark.matrix_except(
-    "guard-python-is confirmed",
-    "guard-rust-loses its response",
-    "guard-python-is delayed",
-    "explicit-typescript-loses its response",
+    "guard-python-is delayed", "guard-rust-loses its response", "explicit-typescript-loses its response"
 )
 @pytest.mark.parametrize("release", ["is confirmed", "loses its response", "is delayed"])
 def test_retry_reserves_again_only_after_a_release(shop, order, release):
@@ -77,7 +70,7 @@ def test_retry_reserves_again_only_after_a_release(shop, order, release):
     assert order.effects == ["reserve", *([] if release == "is delayed" else ["release", "reserve"]), "ship"]
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 @guard_in_ci
 def test_read_and_write_in_one_step_count_down_once(order):
     def count_down():
@@ -105,7 +98,7 @@ def test_unknown_undo_blocks_its_original_and_the_finish(shop, order):
         lease.finish()
 
 
-@pytest.mark.matrix_except("guard-typescript", "explicit-rust")
+@pytest.mark.matrix_except("explicit-rust")
 def test_undo_runs_only_if_its_original_took_effect(shop, order):
     with order.take() as lease:
         with pytest.raises(StepError, match="no step"):
@@ -121,7 +114,7 @@ def test_undo_runs_only_if_its_original_took_effect(shop, order):
     assert order.effects == ["reserve", "release"]
 
 
-@pytest.mark.matrix_except("typescript-*")
+@pytest.mark.matrix
 @guard_only
 def test_delayed_undo_that_arrives_lets_its_original_run_again(shop, order, lease):
     order.step(lease, "reserve")
@@ -187,7 +180,7 @@ def test_full_history_stops_a_new_step_but_not_the_attempt(order, relay):
     assert order.effects == []
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 @guard_only
 def test_finish_warns_of_a_step_that_was_left_out(order, driver):
     with suppress(Crash), order.take() as lease:
@@ -200,14 +193,7 @@ def test_finish_warns_of_a_step_that_was_left_out(order, driver):
     assert "release" in warning
 
 
-@pytest.mark.matrix_except(
-    "python-before-begin-guard",
-    "rust-before-send-guard",
-    "python-before-end-guard",
-    "python-after-begin-guard",
-    "typescript-after-send-guard",
-    "python-after-end-guard",
-)
+@pytest.mark.matrix_except("python-after-end-guard", "typescript-after-send-guard", "rust-before-send-guard")
 @guard_only
 @pytest.mark.parametrize("event", ["begin", "send", "end"])
 @pytest.mark.parametrize("side", ["before", "after"])

@@ -81,6 +81,7 @@ def test_a_person_finds_the_failures_and_continues_the_job(team, own_client):
     assert list(own_client.jobs(state="stuck")) == []
 
 
+@pytest.mark.matrix
 def test_why_lists_the_failures_of_a_job_without_a_limit(team):
     job = assign(team, "loop")
     for _ in range(3):
@@ -89,6 +90,7 @@ def test_why_lists_the_failures_of_a_job_without_a_limit(team):
     assert "keeps failing" in why and "Attempt 3" in why and "to a worker" not in why
 
 
+@pytest.mark.matrix
 def test_celery_does_not_cancel_a_stopped_job(team, own_client):
     job = assign(team, "ship", max_attempts=1)
     # A job that has written stays open, so the task's failure could cancel it.
@@ -105,6 +107,7 @@ def test_celery_does_not_cancel_a_stopped_job(team, own_client):
     assert (read(team, job)["state"], read(team, job)["is_stopped"]) == ("reserved", True)
 
 
+@pytest.mark.matrix
 def test_bullmq_fails_the_message_of_a_stopped_job(team, tmp_path, cleanup):
     env = {
         "HOME": str(tmp_path),
@@ -117,6 +120,7 @@ def test_bullmq_fails_the_message_of_a_stopped_job(team, tmp_path, cleanup):
     assert process.wait(60) == 0, process.stderr
 
 
+@pytest.mark.matrix
 def test_doctor_names_the_key_of_a_canceled_jobs_unknown_write(cluster, team):
     job = assign(team, "charge")
     key = Worker(team, job).send("pay")["key"]

@@ -10,7 +10,6 @@ from ringfence import OutcomeUnknown, StepError
 
 from harness import wait_until
 from harness.gateway import DROP, Reply
-from harness.selection import in_ci
 from leases.python_client.support import approve, pending
 
 from .driver import Crash
@@ -39,7 +38,7 @@ def test_repeated_name_outlasts_its_attempt(order):
     assert order.effects == ["stop", "start", "stop"]
 
 
-@pytest.mark.matrix_except("rust-False-guard", "typescript-True-guard")
+@pytest.mark.matrix_except("rust-False-guard")
 @pytest.mark.parametrize("has_recovered", [False, True])
 def test_repeated_name_after_a_failed_step_ends_only_its_attempt(shop, order, has_recovered):
     shop.script_writes(shop.forward, Reply(429))
@@ -61,6 +60,7 @@ def test_repeated_name_after_a_failed_step_ends_only_its_attempt(shop, order, ha
     assert order.effects == ["reserve", "ship"]
 
 
+@pytest.mark.matrix_except("python-*")
 def test_name_can_be_used_again_after_a_failure_or_an_undo(order, lease):
     with pytest.raises(ZeroDivisionError):
         lease.step("reserve", lambda: 1 / 0)
@@ -70,7 +70,7 @@ def test_name_can_be_used_again_after_a_failure_or_an_undo(order, lease):
     assert not order.job.get("attention")
 
 
-@pytest.mark.matrix_except("typescript---done-effects0-guard", "python---again-effects1-guard")
+@pytest.mark.matrix_except("typescript---done-effects0-guard")
 @pytest.mark.parametrize(
     ("decision", "effects"), [("--done", ["pay old"]), ("--again", ["pay old", "pay new"])]
 )
@@ -87,8 +87,8 @@ def test_person_decides_on_a_step_whose_arguments_have_changed(order, decision, 
     assert order.effects == effects and number == max(order.rows)
 
 
-@pytest.mark.matrix_except("python-*")
-@pytest.mark.parametrize("stopped", in_ci(["finish", "retry"], "retry"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("stopped", ["finish", "retry"])
 def test_job_waits_for_a_service_that_is_gone_until_a_person_confirms_its_write(
     shop, order, upstream, driver, stopped
 ):
@@ -124,7 +124,7 @@ def test_unknown_write_cannot_run_again_while_a_copy_may_arrive(shop, order):
     assert order.effects == ["pay"]
 
 
-@pytest.mark.matrix_except("expired-python-guard", "denied-typescript-guard")
+@pytest.mark.matrix_except("denied-typescript-guard")
 @needs("once")
 @pytest.mark.parametrize("ending", ["expired", "denied"])
 def test_approval_is_requested_again_only_if_it_has_expired(tenant, approver, order, ending):
@@ -200,6 +200,7 @@ def test_job_pauses_only_once_its_writes_are_settled(shop, order):
     assert order.job["is_paused"] and order.outcomes == ["done"]
 
 
+@pytest.mark.matrix_except("rust-*")
 def test_pause_survives_a_lost_response(order, relay):
     lost = iter([DROP])
     relay.after = lambda request: next(lost, None) if request.path.endswith("/pause") else None

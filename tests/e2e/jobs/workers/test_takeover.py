@@ -76,6 +76,7 @@ def test_late_write_of_a_replaced_attempt_is_rejected_under_optimistic_scopes(
     assert (order.effects, other.effects) == (["refund"], ["ship"])
 
 
+@pytest.mark.matrix_except("*-True-*")
 @pytest.mark.parametrize("finishes", [True, False])
 def test_second_delivery_waits_for_the_holder(client, order, relay, pool, finishes):
     holder = client.take(order.assignment, attempt=1).acquire()
@@ -104,6 +105,7 @@ def test_canceled_job_is_reopened_only_by_redo(client, order, assign):
     assert client.get_job(assign(redo=True))["state"] == "reserved"
 
 
+@pytest.mark.matrix_except("*-new-*")
 @pytest.mark.parametrize(
     ("redo", "lost"), [(False, []), (True, []), (True, [DROP])], ids=["new", "answered", "resent"]
 )
@@ -130,6 +132,7 @@ def test_redo_waits_for_its_write_set(client, order, assign, relay, pool):
     assert client.get_job(waiting.result())["state"] == "reserved"
 
 
+@pytest.mark.matrix
 def test_redo_of_a_job_that_is_not_retained_warns(order, driver):
     order.take().finish()
     assert "may lack" not in driver.log

@@ -158,6 +158,7 @@ def test_the_holders_of_a_resource_at_an_earlier_time(team, cli):
     assert "auditor" in error(during, "orchestrator")
 
 
+@pytest.mark.matrix
 def test_a_denied_job_that_keeps_its_write_set_is_stuck(cluster, team, cli):
     team.set_rules(GATED)
     job = assign(team, "ship", RELEASE)
@@ -178,6 +179,7 @@ def test_a_denied_job_that_keeps_its_write_set_is_stuck(cluster, team, cli):
     assert (read(team, job)["state"], stuck(cli)) == ("canceled", {})
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_approved", [True, False])
 def test_a_paused_job_is_continued_after_an_approval_and_canceled_after_a_denial(team, cli, is_approved):
     team.set_rules(GATED)
@@ -194,6 +196,7 @@ def test_a_paused_job_is_continued_after_an_approval_and_canceled_after_a_denial
     assert (f"` has denied {operation['approval']} (`not today`)" in printed) != is_approved
 
 
+@pytest.mark.matrix
 def test_a_freeze_and_an_unknown_outcome_are_named_with_their_commands(team, cli):
     operation = Run(team).lose_outcome("invoice/7")["id"]
     Run(team, name="next").api.acquire("invoice/7", ttl_ms=WAIT_MS)

@@ -60,6 +60,7 @@ def test_step_finishes_only_if_its_write_is_confirmed(shop, order, lease):
     assert order.effects == ["ship"]
 
 
+@pytest.mark.matrix_except("guard-*")
 def test_function_can_correct_and_retry_its_write(shop, order, lease):
 
     def ship():
@@ -75,6 +76,7 @@ def test_function_can_correct_and_retry_its_write(shop, order, lease):
     assert order.rows == {number: "ship first"}
 
 
+@pytest.mark.matrix_except("*-True")
 @pytest.mark.parametrize("has_arrived", [True, False])
 def test_other_write_cannot_stand_in_for_an_unknown_one(shop, order, lease, has_arrived):
     def pay():
@@ -88,6 +90,7 @@ def test_other_write_cannot_stand_in_for_an_unknown_one(shop, order, lease, has_
     assert order.effects == ["pay"] * has_arrived
 
 
+@pytest.mark.matrix_except("guard-*")
 def test_retry_can_pass_the_key_of_its_step(shop, order, lease):
     def pay():
         shop.front.script(shop.lose_response)
@@ -99,6 +102,7 @@ def test_retry_can_pass_the_key_of_its_step(shop, order, lease):
     assert lease.step("pay", pay) == "true" and order.effects == ["pay"]
 
 
+@pytest.mark.matrix_except("rust-*")
 @gateway_only
 def test_step_can_write_elsewhere_after_a_gateway_has_sent_nothing(shop, order, lease):
     def pay():
@@ -124,7 +128,7 @@ def test_gateways_internal_error_lets_no_other_write_stand_in(shop, order, lease
     assert order.effects == ["card"]
 
 
-@pytest.mark.matrix_except("rust-*")
+@pytest.mark.matrix
 @guard_only
 def test_spent_key_is_replaced_once(shop, order, lease):
     spent = Reply(
@@ -158,6 +162,7 @@ def test_reads_and_previews_are_not_recorded(order, lease, upstream):
     assert len(upstream.requests) == 2 and order.outcomes == []
 
 
+@pytest.mark.matrix_except("guard-*", "explicit-rust")
 def test_write_stays_in_the_write_set(shop, order, lease):
     order.url += "-other"
     with pytest.raises(ringfence.Forbidden if shop.via == "gateway" else WriteRejected):

@@ -8,6 +8,7 @@ REQUESTS = {
 }
 
 
+@pytest.mark.matrix_except("*immutable*")
 @pytest.mark.parametrize(
     ("rule", "kind", "named"),
     [

@@ -27,6 +27,7 @@ def test_the_cli_names_the_needed_role(tenant):
     assert "`admin`" in result.stderr
 
 
+@pytest.mark.matrix
 def test_plain_http_to_a_tls_node_suggests_https(make_cluster, binaries, tmp_path):
     certs = tmp_path / "certs"
     binaries.cli("cluster", "certs", "--dir", certs, "--name", "test", "--node", "1=127.0.0.1")
@@ -39,6 +40,7 @@ def test_plain_http_to_a_tls_node_suggests_https(make_cluster, binaries, tmp_pat
     assert "use https://" in cluster.cli("cluster", "status", check=False).stderr
 
 
+@pytest.mark.matrix
 def test_a_node_that_waits_for_bootstrap_names_the_option(make_cluster):
     cluster = make_cluster(1, start=False)
     node = cluster.nodes[0].start().wait_listening()

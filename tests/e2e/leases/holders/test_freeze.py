@@ -62,6 +62,7 @@ def test_every_command_under_a_frozen_lease_waits_and_then_runs(cli, launch, ten
     assert [(process.wait(), process.stdout) for process in commands] == [(0, "ran\n")] * len(commands)
 
 
+@pytest.mark.matrix
 def test_a_freeze_lists_a_running_command_with_the_command_that_revokes_it(cli, launch, tenant):
     running = launch(f"lease exec --scope {SCOPE}", ("sh", "-c", "echo ran; exec sleep 60"))
     wait_until("the command runs", lambda: running.stdout)
@@ -112,6 +113,7 @@ def test_a_command_asks_again_for_an_approval_from_before_the_freeze(
     assert (process.wait(), process.stdout) == (0, "ran\n"), process.stderr
 
 
+@pytest.mark.matrix_except("agents")
 @pytest.mark.parametrize("command", [(), ("gateway",)], ids=["agents", "gateway"])
 def test_each_freeze_keeps_its_principal_and_reason_until_it_is_named(cli, tenant, command):
     cli(*command, "freeze", "--reason=refunds")

@@ -60,6 +60,7 @@ def execute(binaries, spawn, cleanup, tmp_path):
     return start
 
 
+@pytest.mark.matrix_except("kill-child", "killpg-ignores-sigterm", "kill-child-in-own-session")
 @pytest.mark.parametrize("script", SCRIPTS)
 @pytest.mark.parametrize("kill", [os.kill, os.killpg])
 def test_killing_the_wrapper_stops_the_command(kill, script, tenant, execute):
@@ -88,6 +89,7 @@ def test_the_next_holder_starts_after_a_revoked_command_has_stopped(tenant, exec
     assert (waiter.wait(), waiter.stdout) == (0, "ran\n")
 
 
+@pytest.mark.matrix_except("revoke-run", "end-orchestrator")
 @pytest.mark.parametrize("credential", ["run", "orchestrator"])
 @pytest.mark.parametrize("verb", ["revoke", "end"])
 def test_ending_the_run_stops_the_command(verb, credential, cluster, tenant, execute):
@@ -106,6 +108,7 @@ def test_break_glass_stops_the_command(tenant, execute):
     assert wrapper.wait() == EXIT_LEASE_LOST
 
 
+@pytest.mark.matrix
 def test_a_revoke_during_a_disconnect_stops_the_command(make_cluster, execute):
     tenant = Tenant(make_cluster(1))
     wrapper, pids = execute(tenant.env)
@@ -121,6 +124,7 @@ def test_a_revoke_during_a_disconnect_stops_the_command(make_cluster, execute):
     assert wrapper.wait() == EXIT_LEASE_LOST
 
 
+@pytest.mark.matrix_except("TERM")
 @pytest.mark.parametrize("name", ["INT", *first_in_ci("TERM", "HUP", "QUIT", "USR1", "USR2", "ALRM")])
 def test_a_signal_is_forwarded(name, tenant, execute):
     wrapper, pids = execute(tenant.env, f"ulimit -c 0; trap 'exit 42' {name}; {WITH_CHILD}")
@@ -158,6 +162,7 @@ def test_the_command_of_a_named_run_gets_no_token_and_no_directory(tenant):
     assert "RINGFENCE_FENCE" in names and not names & env.keys(), result.stderr
 
 
+@pytest.mark.matrix
 def test_the_help_states_when_the_command_may_survive(binaries):
     page = " ".join(binaries.cli("lease", "exec", "--help").stdout.split())
     assert "SIGKILL" in page

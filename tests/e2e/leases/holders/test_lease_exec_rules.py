@@ -38,6 +38,7 @@ def hold(tenant, binaries, spawn):
     return start
 
 
+@pytest.mark.matrix_except("*=restart,deploy", "exec *")
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -54,6 +55,7 @@ def test_a_held_action_runs_once_it_is_approved(arguments, tenant, hold):
     assert [each["state"] for each in tenant.admin.items("/v1/operations")] == ["succeeded"]
 
 
+@pytest.mark.matrix
 def test_the_held_actions_of_a_scope_need_one_approval(tenant, hold):
     tenant.put_rules({"scope": "release/prod", "approval": "per_operation", "one_at_a_time": True})
     _, approval, decide = hold("lease", "exec", "--scope", "release/prod=build,create,deploy")

@@ -2,6 +2,8 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from harness import wait_until
 
 SCOPE = "job/nightly"
@@ -11,6 +13,7 @@ EXPIRING = {"write_set": WRITE_SET, "ttl_ms": 1_000, "lock_delay_ms": 3_000}
 WAIT_MS = 15_000
 
 
+@pytest.mark.matrix
 def test_a_holder_that_keeps_expiring_and_reacquiring_does_not_starve_a_waiter(tenant):
     holder, waiter = tenant.run, tenant.new_run()
     first = holder.call("POST", "/v1/leases", EXPIRING)

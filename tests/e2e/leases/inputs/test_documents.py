@@ -32,6 +32,7 @@ def test_each_yaml_scalar_keeps_its_value(tenant, operation_file):
     assert [(each, type(each)) for each in stored] == [(each, type(each)) for each in values.values()]
 
 
+@pytest.mark.matrix_except("0755", "2.10")
 @pytest.mark.parametrize("scalar", ["0089", "0755", "2.10", "12e3", "0x1F", "+4712345678", "1" * 25])
 def test_a_number_that_would_change_is_rejected_with_its_line(scalar, tenant, operation_file):
     result = tenant.cli(*CREATE, operation_file(scalar))
@@ -42,6 +43,7 @@ def test_a_number_that_would_change_is_rejected_with_its_line(scalar, tenant, op
 
 
 # One function decodes every document before it is parsed.
+@pytest.mark.matrix_except("plan-json-utf-8", "policy-yaml-utf-16-be")
 @pytest.mark.parametrize(
     ("kind", "suffix", "encoding"),
     [

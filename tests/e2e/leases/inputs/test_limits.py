@@ -30,6 +30,7 @@ def write_zeros(file, size):
     return file
 
 
+@pytest.mark.matrix_except("plan-*")
 @pytest.mark.parametrize(("command", "limit"), LIMITS_MIB.items())
 def test_an_oversized_file_is_rejected_before_parsing(command, limit, tenant, tmp_path):
     result = tenant.cli(*command.split(), write_zeros(tmp_path / "large.json", limit * MIB + 1))
@@ -38,6 +39,7 @@ def test_an_oversized_file_is_rejected_before_parsing(command, limit, tenant, tm
     assert f"{limit} MiB" in result.stderr
 
 
+@pytest.mark.matrix_except("signing.pem")
 @pytest.mark.parametrize("name", ["signing.pem", "audit.key", "operator.token"])
 def test_an_oversized_key_file_is_rejected(name, make_cluster):
     cluster = make_cluster(1, start=False)
@@ -48,6 +50,7 @@ def test_an_oversized_key_file_is_rejected(name, make_cluster):
     assert "1 MiB" in node.log
 
 
+@pytest.mark.matrix
 def test_a_file_at_the_limit_is_read(binaries, tmp_path):
     (tmp_path / "policy.json").write_text('{"rules": []}'.ljust(8 * MIB))
     binaries.cli("policy", "check", tmp_path / "policy.json")
@@ -62,6 +65,7 @@ def test_standard_input_has_the_same_limit(binaries):
 
 @pytest.mark.parametrize("depth", [65, 5000])
 class TestDepth:
+    @pytest.mark.matrix_except("plan-5000")
     @pytest.mark.parametrize("command", DOCUMENT_COMMANDS)
     def test_file(self, command, depth, tenant, tmp_path):
         (tmp_path / "document.json").write_text(nested(depth))

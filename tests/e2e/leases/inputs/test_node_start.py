@@ -22,12 +22,14 @@ def test_options_supply_required_settings(node):
     node.start("--bootstrap", *options).wait_ready()
 
 
+@pytest.mark.matrix
 def test_settings_are_validated_after_merging(node):
     node.config["node.id"] = 0
     node.env["RINGFENCE_NODE_ID"] = "0"
     node.start("--bootstrap", "--node-id", "1").wait_ready()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("template", ["{},{}", "{}, {},", '["{}", "{}"]'])
 def test_a_variable_holds_a_list(template, binaries, cluster, node):
     keys = [cluster.directory / name for name in ("signing.pem", "next.pem")]
@@ -49,6 +51,7 @@ def test_a_variable_is_read_by_the_type_of_its_setting(cluster, node):
     assert (cluster.directory / "007").is_dir()
 
 
+@pytest.mark.matrix
 def test_unrelated_files_in_a_new_data_directory_are_ignored(cluster, node):
     (node.data_dir / "lost+found").mkdir(parents=True)
     for name in (".gitkeep", ".DS_Store", "README.md"):
@@ -56,6 +59,7 @@ def test_unrelated_files_in_a_new_data_directory_are_ignored(cluster, node):
     cluster.start()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "save",
     [

@@ -20,6 +20,7 @@ PATHS = {
 }
 
 
+@pytest.mark.matrix_except("app/eu:Optimistic=*", "app/eu=deploy,*")
 @pytest.mark.parametrize(
     ("text", "scope", "mode", "actions"),
     [
@@ -37,6 +38,7 @@ def test_a_scope_option_is_split(text, scope, mode, actions, tenant):
     assert (entry["scope"], entry["mode"], entry["actions"]) == (scope, mode, actions)
 
 
+@pytest.mark.matrix_except("image/api:latest")
 @pytest.mark.parametrize(
     "scope", [DIGEST, "aws/arn:aws:iam::123:role/ci", "image/api:latest", "db/main:5432"]
 )
@@ -44,6 +46,7 @@ def test_a_colon_stays_part_of_a_name(scope, tenant):
     assert tenant.cli_json("lease", "acquire", "--scope", scope)["write_set"][0]["scope"] == scope
 
 
+@pytest.mark.matrix_except("Exclusive-*", "exlusive-*")
 @pytest.mark.parametrize(
     ("mode", "exit_code"), [("Exclusive", 3), ("exlusive", 2), ("excl", 2), ("share", 2), ("optimisitc", 2)]
 )
@@ -69,6 +72,7 @@ def test_the_cli_converts_a_name_to_a_valid_id(binaries, tenant):
     assert (pattern.returncode, pattern.stdout) == (2, "") and "`site/lib/**`" in pattern.stderr
 
 
+@pytest.mark.matrix_except("site/Read Me.md-*", "site/lib/-*")
 @pytest.mark.parametrize(("name", "suggestion"), [*IDS.items(), *PATHS.items()])
 def test_a_rejected_name_comes_with_the_scope_to_send(name, suggestion, tenant):
     write_set = [{"scope": name, "mode": "exclusive"}]
@@ -80,6 +84,7 @@ def test_a_rejected_name_comes_with_the_scope_to_send(name, suggestion, tenant):
     assert suggestion in result.stderr
 
 
+@pytest.mark.matrix_except("acquire-*")
 @pytest.mark.parametrize(("other", "noted"), [("site/lib/app.js", True), ("site/library", False)])
 @pytest.mark.parametrize("command", ["plan", "acquire", "exec"])
 def test_a_directory_beside_its_file_gets_a_note(command, other, noted, tenant, tmp_path):
@@ -103,6 +108,7 @@ def test_an_explicit_mode_keeps_a_final_colon_and_gets_a_note(tenant):
     assert "the scope is `app/eu:`" in result.stderr
 
 
+@pytest.mark.matrix_except("site/Read~20Me.md")
 @pytest.mark.parametrize("scope", ["site/Read~20Me.md", "site/draft~", "site/~2F", "app/eu:Exclusive"])
 def test_a_valid_id_is_never_rewritten(scope, tenant):
     assert tenant.run.acquire(scope)["write_set"][0]["scope"] == scope

@@ -20,6 +20,7 @@ def script(tmp_path):
     return file
 
 
+@pytest.mark.matrix_except("native-by-name")
 @pytest.mark.parametrize("on_path", [False, True], ids=["by-path", "by-name"])
 def test_a_script_without_a_shebang_keeps_its_arguments_and_exit_code(on_path, env, script, tenant):
     args = ["-e", "two words", "", "$HOME"]

@@ -29,6 +29,7 @@ def test_a_repeated_label_is_rejected(tenant):
     assert tenant.cli(*args, RINGFENCE_TOKEN=tenant.orchestrator.token).returncode == 2
 
 
+@pytest.mark.matrix
 def test_two_nodes_in_one_option_are_rejected(binaries, tmp_path):
     args = ["cluster", "certs", "--dir", tmp_path, "--name", "test", "--node", "1=a.example,2=b.example"]
     assert binaries.cli(*args, check=False).returncode == 2

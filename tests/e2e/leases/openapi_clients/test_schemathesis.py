@@ -73,6 +73,7 @@ def mismatches(operation, url, headers, examples):
     return found
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("examples", [2, pytest.param(12, marks=pytest.mark.long)])
 def test_the_document_matches_the_server(make_cluster, spawn, examples):
     cluster = make_cluster(1)

@@ -155,6 +155,7 @@ def test_configured_gateway_is_the_only_origin(run, send, upstream, other, monke
     assert authorized(upstream) == upstream.requests and authorized(other) == []
 
 
+@pytest.mark.matrix_except("ftp:*")
 @pytest.mark.parametrize("url", ["", [], "127.0.0.1:7300", "ftp://gateway.test", "http://", "http://a:b"])
 def test_invalid_gateway_url_is_rejected(run, url):
     with pytest.raises(ringfence.ConfigurationError):

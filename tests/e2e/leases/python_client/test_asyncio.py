@@ -91,6 +91,7 @@ async def test_release_survives_repeated_cancellation(client, arun):
     wait_until("the lease is released", lambda: client.get_lease(lease.id).get("reason") == "released")
 
 
+@pytest.mark.matrix
 async def test_cancel_at_any_point_leaks_no_lease(client, arun):
     granted = []
 

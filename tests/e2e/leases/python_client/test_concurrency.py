@@ -12,7 +12,7 @@ import ringfence
 from harness import REPOSITORY, wait_until
 from harness.api import HTTP
 from harness.gateway import Reply
-from harness.selection import first_in_ci, in_ci
+from harness.selection import first_in_ci
 
 from .support import IDLE, SCOPE, printed
 
@@ -127,7 +127,7 @@ def test_green_threads_with_a_tls_client_from_before_the_patch(
     assert_prints(process, "exercised\n")
 
 
-@pytest.mark.matrix_except("gevent")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "patch",
     [GEVENT.replace("()", "(thread=False)"), EVENTLET.replace("()", "(socket=False)")],
@@ -138,7 +138,8 @@ def test_partial_patch_is_rejected(start, patch):
     assert process.wait() == 1 and "ConfigurationError" in process.stderr and "thread" in process.stderr
 
 
-@pytest.mark.parametrize("runner", first_in_ci("uvloop.run(main())", "anyio.run(main)"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("runner", ["uvloop.run(main())", "anyio.run(main)"])
 def test_asyncio_runners(start, runner):
     main = """
         import anyio, uvloop
@@ -149,6 +150,7 @@ def test_asyncio_runners(start, runner):
     assert_prints(start(ASYNC, main, runner), "exercised\n")
 
 
+@pytest.mark.matrix
 def test_event_loops_in_several_threads_share_a_client(start):
     main = """
         from concurrent.futures import ThreadPoolExecutor
@@ -158,6 +160,7 @@ def test_event_loops_in_several_threads_share_a_client(start):
     assert_prints(start(ASYNC, main), "exercised exercised exercised exercised\n")
 
 
+@pytest.mark.matrix
 def test_trio_rejects_the_async_client_but_can_use_threads_and_adapters(start, relay):
     relay.script(Reply(409, headers={"Ringfence-Error": "operation_in_progress"}), Reply(201))
     main = f"""
@@ -176,6 +179,7 @@ def test_trio_rejects_the_async_client_but_can_use_threads_and_adapters(start, r
     assert_prints(start(main), "True\n201\n")
 
 
+@pytest.mark.matrix
 def test_httpx2_in_place_of_httpx(start):
     alias = "import httpx2; httpx2.alias_httpx()"
     assert_prints(start(alias, IMPORT, BLOCKING, "print(exercise(client, 'a'))"), "exercised\n")
@@ -193,7 +197,8 @@ def test_client_that_the_main_thread_never_uses(start):
     assert_prints(start(BLOCKING, main), "exercised\nTrue\n")
 
 
-@pytest.mark.parametrize("method", in_ci(["fork", "spawn", "forkserver"], "fork"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_multiprocessing(start, method):
     main = f"""
         import multiprocessing

@@ -27,6 +27,7 @@ def test_leader_killed_while_holding_waiting_and_watching(cluster, connect, run,
         assert [next(events)["type"] for _ in range(4)] == ["granted", "queued", "ended", "granted"]
 
 
+@pytest.mark.matrix
 @three_nodes
 def test_holder_leaves_a_frozen_node_and_learns_of_its_revocation(cluster, connect, client, cleanup):
     frozen, other = cluster.followers()
@@ -118,6 +119,7 @@ def test_lease_is_lost_while_renewals_hang(connect, relay):
         holds_for("a late response does not revive it", lambda: lease.reason == "expired", 3)
 
 
+@pytest.mark.matrix
 def test_rate_limit_is_waited_out(make_cluster):
     cluster = make_cluster(1, config={"limits.requests_per_second": 3, "limits.burst": 1})
     with ringfence.Client(cluster.urls, cluster.role("orchestrator").token) as client, client.run() as run:

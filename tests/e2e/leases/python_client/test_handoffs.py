@@ -34,6 +34,7 @@ def remaining(lease):
         return lease.remaining
 
 
+@pytest.mark.matrix
 def test_handoff_takes_three_requests_and_no_read_round(hand_off, cluster):
     node = cluster.leader()
 

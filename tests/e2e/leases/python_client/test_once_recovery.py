@@ -64,6 +64,7 @@ def test_no_effect_keeps_the_slot_and_its_approval(client, define, effect, appro
     assert effect.call_count == 3 and len(list(client.approvals())) == 1
 
 
+@pytest.mark.matrix
 def test_corrected_arguments_succeed_a_call_without_effect(client, define, effect):
     effect.side_effect = [ringfence.NoEffect()] * 2 + ["added"]
     add = define(business_key="{ticket}")
@@ -130,7 +131,7 @@ async def test_task_that_a_function_starts_gets_its_turn_afterwards(client):
     assert [await add("outer"), await tasks[0]] == ["outer", "inner"]
 
 
-@pytest.mark.matrix_except("False")
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_retry", [False, True])
 def test_call_that_waits_in_another_process_is_not_replaced(client, run, define, effect, script, is_retry):
     if is_retry:
@@ -158,6 +159,7 @@ def test_call_that_waits_for_its_own_run_is_not_replaced(client, run, define, ef
     effect.assert_called_once_with("bob")
 
 
+@pytest.mark.matrix
 def test_call_that_has_given_up_is_replaced_beside_other_waiters(client, run, define, pool):
     with run.lease(SCOPE):
         with pytest.raises(ringfence.Conflict, match="write_set_conflict"):
@@ -228,6 +230,7 @@ class CancelAt:
                 resume, value = self._coroutine.throw, error
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("persistently", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_cancellation_at_any_await_leaves_no_unknown_outcome(client, approving, persistently):
     calls, interrupted = [], set()
@@ -257,6 +260,7 @@ def test_cancellation_at_any_await_leaves_no_unknown_outcome(client, approving, 
     assert set(states(client)) == {"succeeded"}
 
 
+@pytest.mark.matrix_except("its response is lost", "lease is revoked")
 @pytest.mark.parametrize("fault", ["start is lost", "its response is lost", "lease is revoked", "read fails"])
 def test_fault_between_start_and_function_requeues(client, connect, define, effect, relay, approving, fault):
     started, failures, admin = [], iter([Reply(500)]), connect("admin")
@@ -305,6 +309,7 @@ def test_abandoned_operation_of_the_same_request_is_executed(client, connect, te
     assert states(client) == ["succeeded"] and len(list(client.approvals())) == 1
 
 
+@pytest.mark.matrix
 def test_abandoned_operation_is_preempted_and_its_owner_follows(client, other, define, effect):
     effect.side_effect = [ringfence.NoEffect(), "added"]
     add = define(business_key="{ticket}")
@@ -314,6 +319,7 @@ def test_abandoned_operation_is_preempted_and_its_owner_follows(client, other, d
     assert states(client) == ["canceled", "succeeded"] and effect.call_count == 2
 
 
+@pytest.mark.matrix
 def test_operation_of_a_live_owner_is_not_preempted(client, other, run, define, effect, pool):
     with run.lease(SCOPE):
         owner = pool.submit(define(business_key="{ticket}"), "T-1")

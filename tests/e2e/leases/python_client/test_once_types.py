@@ -355,6 +355,7 @@ def test_unusable_annotation_or_option_is_rejected_when_decorating(once):
             once(**options)
 
 
+@pytest.mark.matrix_except("slot")
 @pytest.mark.parametrize("option", ["slot", "expected_version", "business_key", "command"])
 def test_an_async_option_is_rejected_instead_of_naming_the_call_after_its_coroutine(client, once, option):
     async def derive(slot):

@@ -54,7 +54,7 @@ def test_ctrl_c_releases_the_lease(client, script, holder):
     assert [run["state"] for run in client.runs()] == ["ended"]
 
 
-@pytest.mark.matrix_except("asyncio")
+@pytest.mark.matrix
 @pytest.mark.parametrize("holder", HOLDERS)
 def test_ctrl_c_leaves_the_queue(client, run, script, holder):
     with run.lease(SCOPE):
@@ -108,12 +108,14 @@ def test_lease_is_left_to_expire_while_a_child_can_continue_the_work(client, run
     assert bool(client.get_resource(SCOPE)["holders"]) == (child in ("subprocess", "worker"))
 
 
+@pytest.mark.matrix
 def test_sigterm_leaves_the_lease_of_a_joined_run_to_expire(client, run, script):
     process = script(HOLDERS["sync"], RINGFENCE_TOKEN=run.token)
     printed(process, "held")
     assert process.stop() == -signal.SIGTERM and client.get_resource(SCOPE)["holders"]
 
 
+@pytest.mark.matrix
 def test_sigterm_leaves_the_queue_and_keeps_a_lock_delay(client, run, script):
     with run.lease(SCOPE):
         process = script("""
@@ -126,7 +128,7 @@ def test_sigterm_leaves_the_queue_and_keeps_a_lock_delay(client, run, script):
     assert client.get_resource("item/delayed")["holders"]
 
 
-@pytest.mark.matrix_except("True")
+@pytest.mark.matrix
 @pytest.mark.parametrize("before_the_client", [True, False])
 def test_own_sigterm_handler_stays_in_charge(client, script, before_the_client):
     process = script(f"""
@@ -174,6 +176,7 @@ def test_sigterm_ends_the_process_if_the_cluster_hangs(script, relay, cleanup):
     assert any(path.endswith("/revoke") for path in hung)
 
 
+@pytest.mark.matrix
 def test_sigterm_handler_can_be_removed(client, script):
     process = script("""
         import signal
@@ -198,6 +201,7 @@ def test_sigterm_ends_the_first_process_of_a_container(cluster, tenant, client, 
     assert process.wait() == 128 + signal.SIGTERM and client.get_resource(SCOPE)["holders"] == []
 
 
+@pytest.mark.matrix
 def test_exit_revokes_an_unfinished_block_but_not_a_lease_that_was_handed_on(client, run, script):
     process = script(f"""{IN_A_THREAD}
         client.run().start().lease("item/handed-on", ttl=600).acquire()

@@ -79,7 +79,7 @@ def test_runs_and_jobs_share_a_scheduler_and_a_stream(client):
     await_renewals(leases[1:])
 
 
-@pytest.mark.matrix_except("revoked")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "refusal",
     [
@@ -121,6 +121,7 @@ def test_runs_share_a_stream_after_their_creators_token_is_revoked(cluster, conn
         assert not any(lease.lost.is_set() for lease in leases)
 
 
+@pytest.mark.matrix
 def test_hung_renewals_of_other_jobs_cost_no_lease(connect, relay, monkeypatch, cleanup):
     monkeypatch.setattr(renewals, "MAX_IN_FLIGHT", 4)
     before, client, ended = own_threads(), connect(url=relay.url), threading.Event()
@@ -133,7 +134,7 @@ def test_hung_renewals_of_other_jobs_cost_no_lease(connect, relay, monkeypatch, 
     assert (own_threads() - before)["ringfence-renewal"] <= 4
 
 
-@pytest.mark.matrix_except("tasks")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "calls", ["use_threads(url)", "asyncio.run(use_tasks(url))"], ids=["threads", "tasks"]
 )
@@ -148,6 +149,7 @@ def test_calls_leave_file_descriptors_to_the_application(script, upstream, tmp_p
     assert (process.wait(), process.stdout) == (0, "10 opened\n150 served\n"), process.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_waits_leave_connections_for_calls_and_calls_for_renewals(relay, tenant, cleanup):
     ended = threading.Event()

@@ -12,7 +12,6 @@ import ringfence
 
 from harness import holds_for, wait_until
 from harness.gateway import DROP, Reply
-from harness.selection import first_in_ci
 
 from .support import SCOPE, rejection, three_nodes, waiter
 
@@ -96,7 +95,7 @@ def test_proxy_that_fails_a_poll_costs_no_position(client, connect, run, relay, 
     assert held.result() == client.get_lease(queued)["fence"]
 
 
-@pytest.mark.matrix_except("hold_lease")
+@pytest.mark.matrix
 @both_kinds
 def test_request_that_polls_alone_replaces_a_lost_poll_in_time(client, connect, run, relay, pool, hold):
     def is_single_poll(request):
@@ -122,7 +121,7 @@ def test_request_that_polls_alone_replaces_a_lost_poll_in_time(client, connect, 
     assert held.result()
 
 
-@pytest.mark.matrix_except("*-hold_lease")
+@pytest.mark.matrix
 @both_kinds
 @pytest.mark.parametrize("is_abandoned", [True, False])
 def test_only_a_lost_place_causes_a_warning(client, connect, run, relay, pool, hold, caplog, is_abandoned):
@@ -142,12 +141,13 @@ def test_only_a_lost_place_causes_a_warning(client, connect, run, relay, pool, h
     assert held.result() and caplog.text.count("lost its place") == is_abandoned
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "wait",
-    first_in_ci(
+    [
         "client.run().start().lease('group/on-call', wait=600).acquire()",
         "client.assign_job('job', 'group/on-call', wait=600)",
-    ),
+    ],
     ids=["lease", "job"],
 )
 def test_suspended_waiter_is_told_that_it_has_lost_its_place(client, run, script, wait):
@@ -223,6 +223,7 @@ def test_wait_that_ends_reports_the_conflict(client, run, hold):
     assert raised.value.problem["conflicts"][0]["lease"] == lease.id
 
 
+@pytest.mark.matrix
 def test_repeated_assignment_gives_up_at_its_own_deadline(client, connect, run, pool):
     with run.lease(SCOPE):
         first = pool.submit(hold_job, connect())
@@ -233,6 +234,7 @@ def test_repeated_assignment_gives_up_at_its_own_deadline(client, connect, run, 
     assert first.result()
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_canceled_job_closes_its_poll_and_leaves_the_queue(client, cluster, tenant, run, monkeypatch):
     # Without the abort, the poll would go on for longer than the test waits.
