@@ -83,6 +83,7 @@ def wait_for_link(command):
     return command + link if command.endswith("&\n") else command
 
 
+@pytest.mark.matrix_except("undo")
 @pytest.mark.parametrize("guide", ["exec", "confine", "gateway-rules", "undo"])
 def test_guide_on_the_sample_store(tmp_path, up, run, guide):
     page, start = f"guides/{guide}.md", blocks("guides/exec.md", "sh")[0]

@@ -56,6 +56,7 @@ Disk full, Delete backups
 """
 
 
+@pytest.mark.matrix
 def test_guide(tmp_path, binaries, spawn, cleanup):
     ports = {"3000": str(reserve_port()), "7300": str(reserve_port())}
     env = {"PATH": f"{binaries.ringfence.parent}:{os.environ['PATH']}", "no_proxy": "*"}

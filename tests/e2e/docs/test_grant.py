@@ -126,6 +126,7 @@ def test_scope_action_and_approval(cluster):
     assert seen == {None, "out_of_scope", "action_not_permitted", "approval_required"}
 
 
+@pytest.mark.matrix
 def test_fence_rule(cluster, service):
     run, marks, seen = cluster.run(), {}, set()
     holds = itertools.product(["/**", "/x"], ["exclusive", "shared", "optimistic"])

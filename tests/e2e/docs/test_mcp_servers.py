@@ -7,10 +7,13 @@ import tomllib
 from contextlib import AsyncExitStack
 
 import anyio
+import pytest
 
 from harness import REPOSITORY, reserve_port, wait_until
 
 from .pages import blocks
+
+pytestmark = pytest.mark.matrix
 
 PAGE = "guides/mcp.md"
 VARIABLES = 'mcp.env.LOG_LEVEL = "info"\nmcp.secret_files.API_TOKEN = "api.token"\n'

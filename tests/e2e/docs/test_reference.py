@@ -71,6 +71,7 @@ def test_variables_are_found_in_source(patterns, source, expected):
     assert variables.find(patterns, source) == expected
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("name", "error"), [("NEW", "the code uses"), ("RINGFENCE_DIR", "no code uses")])
 def test_variable_that_only_the_code_or_only_the_page_has_is_rejected(monkeypatch, name, error):
     changed = variables.of_sdks() ^ {name}

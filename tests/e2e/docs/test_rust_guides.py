@@ -85,6 +85,7 @@ def test_a_write_under_a_lease(assert_output, binaries, env, tmp_path, cleanup):
     assert_output(CLIENT, re.sub("cargo run .* -- ", "guides ", script))
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("database")
 def test_a_write_from_before_an_edit_is_rejected(assert_output):
     assert_output(GUARD, "".join(blocks(GUARD, "sh")[1:]) + "kill %1")
@@ -131,6 +132,7 @@ def test_the_readmes_job_is_a_doctest():
     assert lines in re.sub(r"(?m)^/// ?", "", (REPOSITORY / "crates/client/src/job/worker.rs").read_text())
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("database")
 def test_the_agent_reads_again_after_a_persons_edit(binaries, env, tmp_path, cleanup):
     ann, observer = (

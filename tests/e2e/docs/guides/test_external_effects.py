@@ -11,12 +11,13 @@ from harness.api import HTTP
 
 from . import runs
 
+pytestmark = pytest.mark.matrix
+
 
 def post(guide, path, grant, key, **body):
     return HTTP.post(guide.url() + path, headers={"Ringfence-Grant": grant, "Idempotency-Key": key}, **body)
 
 
-@pytest.mark.matrix
 @runs("provider.py", "payments_app.py", "resolve.py")
 def test_python_payment_and_resolution(guide):
     guide.replace("ExternalEffect(30", "ExternalEffect(6")

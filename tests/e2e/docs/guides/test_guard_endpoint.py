@@ -7,6 +7,8 @@ from harness.api import HTTP
 
 from . import runs
 
+pytestmark = pytest.mark.matrix
+
 POSITION = "Ringfence-Read-Position"
 AGENT = {"Authorization": "Bearer bot-token", "Accept": "application/json, text/event-stream"}
 
@@ -34,7 +36,6 @@ def test_a_graphql_endpoint(guide):
     assert response.headers["Ringfence-Resource"] == "note/2"
 
 
-@pytest.mark.matrix
 @runs("notes.ts", "mcp-app.ts")
 def test_an_mcp_endpoint(guide):
     def call(name, **arguments):
@@ -45,7 +46,6 @@ def test_an_mcp_endpoint(guide):
     assert_edits_after_a_read(guide, "/mcp", call("get_note", id="1"), call("edit_note", id="1", text="tea"))
 
 
-@pytest.mark.matrix
 @runs("notes_server.py", "notes_app.py")
 def test_an_mcp_endpoint_in_python(guide):
     def call(name, **arguments):

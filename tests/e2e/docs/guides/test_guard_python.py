@@ -12,6 +12,8 @@ from harness.api import HTTP
 from . import runs
 from .tools import Tools, product
 
+pytestmark = pytest.mark.matrix
+
 BOT = {"Authorization": "Bearer bot-token"}
 POSITION = "Ringfence-Read-Position"
 
@@ -50,7 +52,6 @@ def test_existing_application(guide):
     tools.assert_checks_rules("shop/products", guide.sql)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "command"),
     [
@@ -69,7 +70,6 @@ def test_collide_finds_the_shop_safe(guide, name, command):
     guide.unchecked -= {name}
 
 
-@pytest.mark.matrix
 @runs("env.py", "shop.py", "shop_app.py", "flask_shop.py", "discount.py")
 def test_flask_on_a_table_that_alembic_protects(guide):
     protect_products(guide)
@@ -80,7 +80,6 @@ def test_flask_on_a_table_that_alembic_protects(guide):
     Tools.of(guide).assert_checks_rules("shop/products", guide.sql)
 
 
-@pytest.mark.matrix
 @runs("create_tables.py", "shop.py", "shop_app.py", "single_app.py", "discount.py")
 def test_a_single_route(guide):
     guide.run("create_tables.py", output="")
@@ -89,7 +88,6 @@ def test_a_single_route(guide):
     guide.run("discount.py")
 
 
-@pytest.mark.matrix
 @runs("env.py", "shop.py", "shop_app.py")
 def test_alembic_protects_a_table_with_a_transaction_per_migration(guide):
     guide.replace("target_metadata=", "transaction_per_migration=True, target_metadata=")
@@ -98,7 +96,6 @@ def test_alembic_protects_a_table_with_a_transaction_per_migration(guide):
     assert guide.sql("SELECT template FROM ringfence.protected_tables") == "shop/products/{id}"
 
 
-@pytest.mark.matrix
 @runs("create_tables.py", "shop.py", "shop_app.py", "discount.py")
 def test_the_discount_loses_no_edit(guide):
     guide.run("create_tables.py", output="")

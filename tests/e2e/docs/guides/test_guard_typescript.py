@@ -12,6 +12,8 @@ from . import runs
 from .test_guard_python import wait_for_guard
 from .tools import Tools, note
 
+pytestmark = pytest.mark.matrix
+
 POSITION = "Ringfence-Read-Position"
 
 
@@ -37,7 +39,6 @@ def test_existing_handlers_on_a_protected_table(guide):
     tools.assert_checks_rules("note", guide.sql)
 
 
-@pytest.mark.matrix
 @runs("migration.ts", "setup.ts", "handlers.ts", "app.ts")
 def test_collide_finds_the_service_safe(guide):
     guide.run("migration.ts", output="")
@@ -74,7 +75,6 @@ def test_local_grants_need_no_cluster(guide):
     guide.run("app-test.ts", command="node --test --test-reporter=dot app-test.js", output=".\n")
 
 
-@pytest.mark.matrix
 @runs("migration.ts", "setup.ts", "handlers.ts", "app.ts", "add-tea.ts")
 def test_the_retry_loop_loses_no_edit(guide):
     guide.run("migration.ts", output="")

@@ -9,6 +9,8 @@ from harness.api import HTTP
 from . import runs
 from .tools import Tools, versioned_note
 
+pytestmark = pytest.mark.matrix
+
 CREATE = {"If-None-Match": "*"}
 TABLE = "CREATE TABLE notes (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL)"
 
@@ -20,7 +22,6 @@ def edit_twice(guide, id):
     assert guide.sql("SELECT id, version, text FROM notes") == f"{id}|2|tea"
 
 
-@pytest.mark.matrix
 @runs("models.py", "fastapi_app.py")
 def test_fastapi(guide):
     guide.serve("fastapi_app.py", "uvicorn fastapi_app:app --port 8080")
@@ -30,7 +31,6 @@ def test_fastapi(guide):
     Tools.of(guide).assert_safe(versioned_note("/v1/notes/{id}"), gate=True)
 
 
-@pytest.mark.matrix
 @runs("models.py", "fastapi_app.py", "form_app.py")
 def test_form(guide):
     guide.serve("form_app.py", "uvicorn form_app:app --port 8080")
@@ -48,14 +48,12 @@ def test_form(guide):
     assert guide.sql("TABLE notes") == "f|1|[de] Hallo"
 
 
-@pytest.mark.matrix
 @runs("models.py", "flask_app.py")
 def test_flask(guide):
     guide.serve("flask_app.py", "flask --app flask_app run --port 8080")
     edit_twice(guide, "d")
 
 
-@pytest.mark.matrix
 @runs("starlette_app.py")
 def test_starlette(guide):
     guide.sql(TABLE)
@@ -63,7 +61,6 @@ def test_starlette(guide):
     edit_twice(guide, "e")
 
 
-@pytest.mark.matrix
 @runs("wsgi_app.py")
 def test_another_framework(guide):
     guide.serve("wsgi_app.py")
@@ -84,7 +81,6 @@ def create_and_update(guide):
     assert route["path"] == "/notes/{id}"
 
 
-@pytest.mark.matrix
 @runs("db.ts", "notes.ts", "express-app.ts")
 def test_express(guide):
     guide.serve("express-app.ts")
@@ -96,7 +92,6 @@ def test_express(guide):
     Tools.of(guide).assert_safe(versioned_note("/notes/{id}"), gate=True)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "name",
     [
@@ -109,13 +104,11 @@ def test_other_stacks(guide, name):
     create_and_update(guide)
 
 
-@pytest.mark.matrix
 @runs("db.ts", "notes.ts", "express-app.ts", "notes-test.ts")
 def test_recipe_for_testing_a_route(guide):
     guide.run("notes-test.ts", command="node --test --test-reporter=dot notes-test.js", output=".\n")
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "name",
     [
@@ -131,7 +124,6 @@ def test_collide_finds_a_typescript_service_safe(guide, name):
     guide.unchecked.clear()
 
 
-@pytest.mark.matrix
 @runs("models.py", "fastapi_app.py")
 def test_collide_finds_the_fastapi_service_safe(guide):
     guide.serve("fastapi_app.py", "uvicorn fastapi_app:app --port 8080")

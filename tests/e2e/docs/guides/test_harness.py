@@ -58,6 +58,7 @@ def page_programs(project):
     return parse(project, PAGE)
 
 
+@pytest.mark.matrix
 @runs("names.py", "lease.py")
 def test_output_is_compared(guide):
     with pytest.raises(AssertionError, match="printed"):
@@ -66,12 +67,14 @@ def test_output_is_compared(guide):
     guide.run("lease.py")
 
 
+@pytest.mark.matrix
 @runs("unguarded.ts")
 @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="the service is never checked")
 def test_starting_a_service_is_not_enough(guide):
     guide.serve("unguarded.ts")
 
 
+@pytest.mark.matrix
 @runs("unguarded.ts")
 def test_unguarded_service_is_detected(guide):
     guide.serve("unguarded.ts")
@@ -81,6 +84,7 @@ def test_unguarded_service_is_detected(guide):
     assert not guide.programs["unguarded.ts"].outputs
 
 
+@pytest.mark.matrix
 @runs("remote.py")
 def test_program_with_a_foreign_url_is_not_started(guide):
     with pytest.raises(AssertionError, match="not a server of this test"):

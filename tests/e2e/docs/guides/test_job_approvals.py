@@ -1,10 +1,14 @@
 """The program in docs/guides/job-approvals.md, with the worker of docs/guides/walkthrough.md."""
 
+import pytest
+
 from harness import REPOSITORY
 
 from ..pages import blocks
 from . import runs
 from .programs import programs
+
+pytestmark = pytest.mark.matrix
 
 WALKTHROUGH = "guides/walkthrough.md"
 

@@ -26,6 +26,7 @@ def serve_shop(guide):
     guide.serve("shop.py")
 
 
+@pytest.mark.matrix
 @runs("two_alerts.py")
 def test_first_job_needs_only_the_service_of_the_tutorial(guide):
     guide.alerts()

@@ -1,6 +1,10 @@
 """The program in docs/guides/planning.md."""
 
+import pytest
+
 from . import runs
+
+pytestmark = pytest.mark.matrix
 
 
 @runs("upgrades.py")

@@ -4,6 +4,8 @@ import pytest
 
 from . import runs
 
+pytestmark = pytest.mark.matrix
+
 FILES = ["test_deploy.py", "test_revoke.py", "test_empty.py"]
 
 

@@ -4,6 +4,8 @@ import pytest
 
 from . import runs
 
+pytestmark = pytest.mark.matrix
+
 SCRIPTS = ["quickstart.py", "with_asyncio.py", "migrate.py", "staging.py"]
 GATEWAY = """
 [upstreams.billing]

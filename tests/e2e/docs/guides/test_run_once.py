@@ -11,6 +11,7 @@ def test_second_run_replays(guide):
     guide.run("refund.py", output=1)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=runs(name)) for name in ["deployer.py", "invite.py"]]
 )
@@ -18,6 +19,7 @@ def test_script(guide, name):
     guide.run(name)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "error"),
     [
@@ -35,6 +37,7 @@ def test_approved_write_that_never_arrived_is_completed(guide, name, error):
     guide.run(name)
 
 
+@pytest.mark.matrix
 @runs("pay-out.ts")
 def test_typescript(guide):
     guide.run("pay-out.ts")

@@ -6,6 +6,8 @@ from harness import wait_until
 
 from . import runs
 
+pytestmark = pytest.mark.matrix
+
 SCRIPTS = ["quickstart.ts", "migrate.ts"]
 WRITERS = ["create-alert.ts", "retrying.ts"]
 GATEWAY = """

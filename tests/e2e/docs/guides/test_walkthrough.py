@@ -1,8 +1,12 @@
 """The program in docs/guides/walkthrough.md, and the commands of rules.md, which continues that guide."""
 
+import pytest
+
 from ..pages import blocks
 from . import runs
 from .programs import shows
+
+pytestmark = pytest.mark.matrix
 
 PAGE, RULES = "guides/walkthrough.md", "guides/rules.md"
 ALERTS = "/v1/notification-policies"

@@ -232,6 +232,7 @@ def test_langgraph_accepts_results_from_before_the_run(lease, order):
     assert order.is_finished
 
 
+@pytest.mark.matrix_except("function")
 @pytest.mark.parametrize("behavior", ["first", "named", "function"])
 def test_openai_continues_with_the_last_agent_and_returns_no_receipt(shop, order, behavior):
     from agents import Agent, Runner, ToolsToFinalOutputResult, function_tool

@@ -83,6 +83,7 @@ def test_a_call_stays_open_if_its_tool_ignores_a_failed_step(take, order):
     assert worker.finish().error == "Unfinished"
 
 
+@pytest.mark.matrix_except("*-already used", "*-outside a step")
 @pytest.mark.parametrize("remedy", ["lease.step(", "already used", "outside a step", "`guarded`"])
 def test_a_mistake_in_a_tools_steps_names_its_remedy(take, order, remedy):
     worker = take()

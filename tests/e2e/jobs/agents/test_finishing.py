@@ -45,7 +45,8 @@ def test_a_conflict_blocks_until_its_resource_is_read_again(take, catalog, shop,
     assert worker.finish().unapplied == [("conflict", 0)] and order.is_finished
 
 
-@python_in_ci
+@pytest.mark.matrix
+@both_sdks
 def test_a_new_price_is_approved_after_an_edit(take, order, product):
     worker = take()
     product.save(worker, 90, product.read(worker), action="discount")
@@ -75,7 +76,7 @@ def test_a_pending_call_blocks_until_it_is_dismissed_and_is_then_withdrawn(take,
     assert worker.finish("save").unapplied == [("pending", 0)] and not product.pending
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 @both_sdks
 def test_a_lost_request_is_given_up_for_another_value(take, order, guarded):
     worker = take()
@@ -102,7 +103,7 @@ def test_an_undeclared_route_is_a_refusal(take, order, product):
     assert finished.unapplied == [("refused", 0)]
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 @both_sdks
 def test_a_job_finishes_after_losing_a_write_to_an_undeclared_route(take, order, guarded, warnings):
     guarded.fail(lose_response)
@@ -184,7 +185,7 @@ def guard_rejects(_):
     return Reply(409, problem | {"detail": "stock/1 is not covered"}, headers)
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 @both_sdks
 def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded):
     worker = take()
@@ -201,7 +202,7 @@ def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded):
     assert worker.finish().unapplied == [("refused", 0)] and guarded.price == 100
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 @both_sdks
 def test_the_services_own_403_is_not_urged_again_and_its_tool_can_declare_it_final(take, guarded):
     worker = take()

@@ -158,7 +158,7 @@ def run_day(workers, order, seed, turns, **options):
     return order.rows, order.note
 
 
-@pytest.mark.matrix_except("langgraph", "openai")
+@pytest.mark.matrix
 def test_an_ordinary_day_needs_no_person(workers, order):
     rows, note = run_day(workers, order, 0, turns=2)
     assert (sorted(rows), note) == (day.ROWS, "new+agent")

@@ -70,7 +70,7 @@ def history(shop, order):
     return [(each["name"], each["outcome"]) for each in shop.client.get_job(order.assignment)["history"]]
 
 
-@pytest.mark.matrix_except("typescript-guard", "python-gateway", "typescript-once")
+@pytest.mark.matrix_except("typescript-guard", "python-gateway")
 @pytest.mark.parametrize("way", ["guard", "gateway", "once"])
 def test_a_step_waits_and_then_writes(take, shop, stock, catalog, freeze_of, warnings, way):
     order = Order(shop, "product/{}")
@@ -96,7 +96,7 @@ def test_a_step_waits_and_then_writes(take, shop, stock, catalog, freeze_of, war
     assert row.price == 90 and history(shop, order) == [("save", "done")]
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 def test_a_write_that_meets_four_freezes_finishes(take, shop, stock, freeze_of):
     order = Order(shop, "product/{}")
     row = Product(stock, order, "guard")
@@ -119,7 +119,7 @@ def test_a_rust_write_that_meets_four_freezes_finishes(shop, stock, freeze_of, i
     assert (result, row.price, stock.faults[row.id]) == ("done" if is_job else SAVED, 90, [])
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 def test_a_voided_approval_is_requested_again_under_its_key(take, shop, catalog, freeze_of, warnings):
     order = Order(shop, "product/{}")
     row = Product(catalog, order, "guard")
@@ -164,6 +164,7 @@ def test_a_run_once_function_asks_again_and_runs_once(shop, catalog, freeze_of):
     assert calls == ["called"]
 
 
+@pytest.mark.matrix
 def test_a_job_keeps_its_place_beyond_its_wait(shop, stock, freeze_of):
     order = Order(shop, "product/{}")
     freeze, scope = freeze_of(Product(stock, order, "guard")), f"product/{order.name}"
@@ -188,6 +189,7 @@ def test_a_job_keeps_its_place_beyond_its_wait(shop, stock, freeze_of):
     assert shop.client.get_job(second.result())["state"] == "reserved"
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("is_job", [False, True])
 def test_a_rust_client_waits_and_then_writes(shop, stock, freeze_of, is_job):
     row = Product(stock, Order(shop), "guard")

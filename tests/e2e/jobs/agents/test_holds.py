@@ -5,6 +5,8 @@ import pytest
 from .catalog import Catalog, Product
 from .shop import Order
 
+pytestmark = pytest.mark.matrix
+
 
 @pytest.fixture(scope="module")
 def stock(shop, postgres):
@@ -12,7 +14,6 @@ def stock(shop, postgres):
         yield stock.start(shop, postgres.create_database(), "stock")
 
 
-@pytest.mark.matrix_except("python-same", "typescript-later")
 @pytest.mark.parametrize("attempt", ["same", "later"])
 def test_only_a_read_of_every_changed_resource_lifts_the_hold(take, shop, stock, attempt):
     product, other = (Product(stock, Order(shop), "guard") for _ in range(2))

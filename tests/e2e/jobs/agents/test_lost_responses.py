@@ -81,7 +81,7 @@ def test_a_rerun_sends_no_different_write(creator, catalog, product, change):
     assert LOST in result.text and len(product.copies) == 1
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 def test_the_model_learns_what_a_tool_without_a_result_has_created(creator, product):
     product.fail(*EVERY_COPY)
     result = creator().call("save", [product.post(90, "copy")])

@@ -6,6 +6,8 @@ from .conftest import start_node_driver
 from .shop import Shop
 from .test_undone import hold, stored
 
+pytestmark = pytest.mark.matrix
+
 
 @pytest.fixture
 def shop(make_cluster, tmp_path, cleanup):
@@ -18,7 +20,6 @@ def node_driver(shop, cleanup):
     return cleanup.enter_context(start_node_driver(shop))
 
 
-@pytest.mark.matrix_except("python")
 def test_a_job_finishes_with_the_calls_that_its_cluster_accepts(take, order):
     worker = hold(take, "add", *({"text": f"{each}{'a' * 1000}"} for each in range(12)))
     assert len(worker.finish().calls) == 12

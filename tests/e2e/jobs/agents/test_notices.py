@@ -17,7 +17,7 @@ from .shop import Order, no_fault, throttle, time_out
 python_in_ci = pytest.mark.parametrize("driver", first_in_ci("python", "typescript"), indirect=True)
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 def test_the_first_reply_gets_one_notice_of_every_call(take, order):
     worker, order.service_faults = take(), [no_fault, lambda _: Reply(422), *[throttle] * 11]
     for position in range(13):

@@ -75,6 +75,7 @@ def save(bot, note, text, **options):
     return bot.put(note.url, json={"text": text}, **options)
 
 
+@pytest.mark.matrix_except("httpx")
 def test_an_old_body_stays_rejected_until_it_has_the_new_etag(bot, note):
     bot.get(note.url)
     note.edit()
@@ -84,6 +85,7 @@ def test_an_old_body_stays_rejected_until_it_has_the_new_etag(bot, note):
     assert save(bot, note, "eggs", headers={"If-Match": read.headers["ETag"]}).status_code == 200
 
 
+@pytest.mark.matrix_except("httpx")
 def test_a_poller_and_a_heartbeat_finish(bot, note):
     bot.get(note.url)
     assert [save(bot, note, "alive").status_code for _ in range(2)] == [200, 200]
@@ -129,6 +131,7 @@ def test_a_cache_gives_an_agent_no_copy_of_a_person_and_keeps_none_of_its_own(au
     assert note.edit("") == "milk tea tea eggs" and POSITION not in HTTP.get(url).headers
 
 
+@pytest.mark.matrix_except("False")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_hook_that_raises_hides_no_conflict(auth, note, is_async):
     async def raise_for_status(response):
@@ -200,7 +203,7 @@ def test_a_model_must_read_again_between_its_action_and_its_save(take, shop, sto
         assert note.edit("") == text
 
 
-@pytest.mark.matrix_except("few-rust", "few-typescript")
+@pytest.mark.matrix
 @pytest.mark.parametrize("language", HISTORIES)
 @pytest.mark.parametrize(
     "seeds", [(0, 4), pytest.param((4, 40), marks=pytest.mark.long)], ids=["few", "many"]

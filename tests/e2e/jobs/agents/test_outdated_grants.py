@@ -92,6 +92,7 @@ def test_a_step_does_not_notice(take, shop, row, change_policy):
     assert not worker.send("unwrapped", body=body).text and row.price == 90
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("is_job", [False, True])
 def test_a_rust_client_does_not_notice(shop, row, change_policy, is_job):
     scope = f"product/{row.id}"

@@ -64,7 +64,7 @@ def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take
     assert product.price == 170 and worker.finish().unapplied == [("conflict", 1)]
 
 
-@pytest.mark.matrix_except("python-guard", "typescript-gateway")
+@pytest.mark.matrix_except("python-guard")
 @BOTH_WAYS
 def test_an_edit_of_a_shared_row_stops_a_write_until_a_direct_read(take, shop, stock, via):
     order = Order(shop, "product/{}", shared="offer/{}")
@@ -82,8 +82,8 @@ def test_an_edit_of_a_shared_row_stops_a_write_until_a_direct_read(take, shop, s
         assert product.price == price, seen[-1].text
 
 
-@pytest.mark.matrix_except("python-*")
-@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
+@pytest.mark.matrix
+@BOTH_WAYS
 def test_a_direct_read_permits_a_write_while_other_transactions_stay_open(take, stock, product, cleanup):
     for _ in range(30):
         cleanup.enter_context(psycopg.connect(stock.db.info.dsn)).execute("SELECT txid_current()")
@@ -147,7 +147,7 @@ def test_a_plain_client_passes_positions_through_the_gateway(shop, stock):
     assert problem(save(160, listed(), "discount", key)) == stale and product.price == 300
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 def test_a_conversation_continues_at_the_new_address_of_its_service(take, stock, product):
     worker = take()
     seen = [product.read(worker, "")]
@@ -191,7 +191,7 @@ def test_agents_share_neither_a_writer_nor_the_sub_agents_direct_reads(take, pro
     assert "412" in product.save(worker, 70, *seen).text and product.price == 80
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 def test_a_hold_has_the_positions_of_its_results_until_they_have_caused_a_conflict(take, product):
     worker = take()
     product.save(worker, 90, product.read(worker, ""))
@@ -217,9 +217,9 @@ def test_a_repeated_call_keeps_its_positions(take, product, price):
     assert product.price == {100: 90, 200: 200}[price]
 
 
-@pytest.mark.matrix_except("typescript-*-gateway")
+@pytest.mark.matrix
 @BOTH_WAYS
-@pytest.mark.parametrize("races", first_in_ci(1, 0, 4))
+@pytest.mark.parametrize("races", [1, 0, 4])
 def test_the_price_of_a_selling_product_takes_one_approval(take, stock, order, product, races):
     # The request passes only with both its direct read and its writer.
     worker = take()
@@ -272,9 +272,9 @@ def reply(worker, product, seen, **prices):
     ]
 
 
-@pytest.mark.matrix_except("python-*")
-@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
-@pytest.mark.parametrize("order_of_calls", first_in_ci("one reply", "two replies", "two attempts"))
+@pytest.mark.matrix
+@BOTH_WAYS
+@pytest.mark.parametrize("order_of_calls", ["one reply", "two replies", "two attempts"])
 def test_a_jobs_own_write_does_not_outdate_its_approval(take, product, order_of_calls):
     worker = take()
     seen = [product.read(worker, "")]
@@ -447,7 +447,7 @@ def test_another_write_to_its_url_closes_a_conflict_only_after_a_read(take, shop
     assert order.is_finished == is_reread
 
 
-@pytest.mark.matrix_except("typescript-guard")
+@pytest.mark.matrix
 @BOTH_WAYS
 def test_a_tools_own_etag_is_no_read(take, product):
     worker = take()

@@ -209,6 +209,7 @@ def in_new_task(auth, op):
     return asyncio.run(request())
 
 
+@pytest.mark.matrix
 def test_a_loop_whose_calls_each_have_a_new_task_finishes(lease, row):
     auth = ringfence.GuardAuth(lease)
     for cents in (200, 300):

@@ -45,7 +45,7 @@ def clear(worker, product, *seen):
     return product.save(worker, 90, *seen, action="clearance", unchecked=True)
 
 
-@pytest.mark.matrix_except("*-typescript")
+@pytest.mark.matrix
 @pytest.mark.parametrize("product", ["guard"], indirect=True)
 def test_a_step_is_approved_with_its_summary_and_again_after_a_change(take, catalog, product):
     assert run_step(take(), product).error == "ApprovalPending"

@@ -2,8 +2,6 @@
 
 import pytest
 
-from harness.selection import first_in_ci
-
 from .catalog import Product
 from .shop import Order
 
@@ -90,17 +88,17 @@ def test_many_calls_with_any_text_do_not_keep_a_job_from_finishing(take, order):
     assert count == 110 and len(calls) == 100 and all(each["arguments"].endswith("…") for each in calls)
 
 
-@pytest.mark.matrix_except("*-typescript")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("first", "later", "via"),
-    first_in_ci(
+    [
         ("approve", "edit", "guard"),
         ("approve", "edit", "gateway"),
         ("approve", "discount", "guard"),
         ("approve", "discount", "gateway"),
         ("outdate", "edit", "guard"),
         ("deny", "edit", "guard"),
-    ),
+    ],
 )
 def test_only_an_approved_write_replaces_an_approved_call(take, catalog, shop, first, later, via):
     """A `discount` needs approval, and an `edit` does not."""

@@ -34,7 +34,7 @@ def test_a_write_gets_the_oldest_read_of_its_resource(take, order, product):
     assert product.price == 170 and order.is_finished
 
 
-@pytest.mark.matrix_except("typescript-guard")
+@pytest.mark.matrix
 def test_only_a_versioned_route_needs_a_read_and_a_list_is_none(take, order, product):
     worker = take()
     seen = [product.read(worker, ""), product.save(worker, 1, action="restock")]
@@ -58,7 +58,7 @@ def test_an_unversioned_write_hides_no_edit(take, product):
     assert "412" in product.save(worker, 90, read, product.save(worker, 1, read, action="restock")).text
 
 
-@pytest.mark.matrix_except("typescript-guard")
+@pytest.mark.matrix
 def test_a_write_advances_the_later_calls_and_steps_of_its_reply(take, product):
     worker = take()
     read = product.read(worker)
@@ -213,7 +213,7 @@ def test_an_edit_during_the_wait_needs_a_new_approval(take, order, product, is_a
     assert product.price == 180 and order.is_finished
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 def test_a_known_route_gets_its_version_at_once_in_another_job_and_for_another_id(take, shop, catalog):
     for _ in range(2):
         order = Order(shop, "product/{}")

@@ -69,6 +69,7 @@ def test_isolation(start_pytest, tmp_path):
     assert not running_nodes(tmp_path)
 
 
+@pytest.mark.matrix
 def test_interrupt_stops_the_cluster(start_pytest, tmp_path):
     source = IDLE + "def test(ringfence_client): print('sleeping', flush=True); idle()"
     session = start_pytest(source, "-s")
@@ -78,6 +79,7 @@ def test_interrupt_stops_the_cluster(start_pytest, tmp_path):
     assert not running_nodes(tmp_path)
 
 
+@pytest.mark.matrix
 def test_missing_program_fails_only_the_tests_that_need_it(start_pytest, tmp_path):
     session = start_pytest("def test_a(ringfence_client): pass\ndef test_b(): pass", PATH=str(tmp_path))
     assert session.wait() == 1
@@ -85,6 +87,7 @@ def test_missing_program_fails_only_the_tests_that_need_it(start_pytest, tmp_pat
     assert "set RINGFENCE_BIN_DIR" in session.stdout
 
 
+@pytest.mark.matrix
 def test_failed_start_reports_the_cause(start_pytest):
     session = start_pytest("def test(ringfence_cluster): pass", "-o", "ringfence_nodes=10")
     assert session.wait() == 1

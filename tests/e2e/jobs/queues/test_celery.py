@@ -183,6 +183,7 @@ def test_error_that_needs_a_person_is_not_retried(app, orchestrator, assignment,
     wait_for_end(orchestrator, assignment)
 
 
+@pytest.mark.matrix_except("chain")
 @pytest.mark.parametrize("shape", ["chain", "link", "chord"])
 def test_redelivery_without_a_result_runs_the_error_handler(app, assignment, events, job, shape):
     def send(is_copy=False):

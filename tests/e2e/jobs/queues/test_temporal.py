@@ -94,7 +94,8 @@ async def test_paused_job_is_neither_retried_nor_canceled(serve):
     assert await (await start()).result() == 2
 
 
-@pytest.mark.parametrize("waits", [False, pytest.param(True, marks=pytest.mark.matrix)])
+@pytest.mark.matrix
+@pytest.mark.parametrize("waits", [False, True])
 async def test_stopped_job_fails_its_workflow_until_it_is_continued(serve, orchestrator, name, waits):
     async def fail_once(lease, _):
         if lease.attempt == 1:
@@ -151,6 +152,7 @@ async def test_denial_is_not_retried(serve, approver, orchestrator):
     assert ended["state"] == "canceled" and len(orchestrator.get_job(ended["id"])["attempts"]) == 2
 
 
+@pytest.mark.matrix
 async def test_canceling_a_waiting_workflow_cancels_its_job(serve, approver, orchestrator):
     job, handle = await start_waiting(await serve(lambda lease, _: deploy(lease), orchestrator, ()), approver)
     await checks_of(handle, 2)
@@ -159,6 +161,7 @@ async def test_canceling_a_waiting_workflow_cancels_its_job(serve, approver, orc
     assert [each["state"] for each in orchestrator.jobs(job=job)] == ["canceled"]
 
 
+@pytest.mark.matrix
 async def test_workflow_without_the_option_does_not_wait_and_replays_with_it(serve, approver):
     job = gated_name()
     handle = await (await serve(deploy_async))(job, job, max_attempts=1, heartbeat_s=60)
@@ -209,6 +212,7 @@ async def test_final_failure_frees_the_write_set(serve, orchestrator, name):
     assert orchestrator.get_resource(name)["holders"] == []
 
 
+@pytest.mark.matrix
 async def test_hopeless_requests_are_not_retried(serve):
     start = await serve(succeed, workers=())
     assert (await failure(await start())).cause.type == "ForeignAssignment"
@@ -259,6 +263,7 @@ async def test_duplicate_waits_for_the_holder(client, name):
     assert len((await client.get_job(assignment))["attempts"]) == 1
 
 
+@pytest.mark.matrix
 async def test_failed_job_runs_again_only_with_redo(serve, orchestrator):
     def call_steps(lease, steps):
         return [lease.attempt, *(lease.step(step, lambda: lease.attempt, rerunnable=True) for step in steps)]
@@ -332,6 +337,7 @@ async def test_recorded_request_without_strict_fails_and_creates_no_job(temporal
 
 
 # A Temporal worker has 100 slots by default.
+@pytest.mark.matrix
 @pytest.mark.parametrize("count", [2, pytest.param(110, marks=pytest.mark.long)])
 async def test_waiting_jobs_do_not_hold_up_an_independent_one(serve, orchestrator, name, count):
     start, blocker = await serve(succeed), orchestrator.assign_job(name, name)
@@ -351,6 +357,7 @@ async def test_activity_gets_its_member_of_a_pool(serve, orchestrator, name):
     assert await handle.result() == f"{name}-b"
 
 
+@pytest.mark.matrix
 async def test_job_keeps_its_position_through_the_attempts_of_the_assigner(temporal_address, client, name):
     environment, queued = ActivityEnvironment(), []
     environment.info = replace(environment.info, start_to_close_timeout=timedelta(seconds=3))
@@ -389,7 +396,8 @@ async def test_cancellation_fences_out_the_worker(serve, orchestrator, name):
     assert orchestrator.get_resource(name)["holders"] == []
 
 
-@pytest.mark.parametrize("freed", ["during", pytest.param("after", marks=pytest.mark.matrix)])
+@pytest.mark.matrix
+@pytest.mark.parametrize("freed", ["during", "after"])
 async def test_canceled_wait_leaves_no_assignment(serve, orchestrator, name, freed):
     blocker = orchestrator.assign_job(f"{name}-blocker", name)
     handle = await (await serve(succeed))()
@@ -418,6 +426,7 @@ def granted(monkeypatch):
     return event
 
 
+@pytest.mark.matrix
 async def test_cancellation_frees_a_write_set_whose_grant_is_on_its_way(serve, orchestrator, name, granted):
     handle = await (await serve(succeed))()
     await granted.wait()
@@ -462,6 +471,7 @@ async def test_activity_outlasts_its_heartbeat_timeout(serve, orchestrator, is_a
     await (await start(heartbeat_s=5)).result()
 
 
+@pytest.mark.matrix
 async def test_misplaced_decorator_is_rejected(client, orchestrator):
     @activity.defn
     async def defined(lease): ...
