@@ -22,6 +22,7 @@ def check(binaries, tmp_path):
     return run
 
 
+@pytest.mark.matrix_except("short", "unmasked")
 @pytest.mark.parametrize(
     "secret",
     ["x7Q+z", "k3Zp9+L", "aB3aB3aB3aB3aB3aB3aB3aB3", "postgres", "administrator", "20250101123456", USERNAME],

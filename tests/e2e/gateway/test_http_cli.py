@@ -33,6 +33,7 @@ def cli(cluster, tenant):
     return lambda *args: cluster.cli(*args, token=tenant.approver.token).stdout
 
 
+@pytest.mark.matrix
 def test_an_upload_is_shown_by_size_and_type(make_agent, cli):
     agent = make_agent(APPROVAL)
     pending = agent.create(body=b"\x89PNG\xff" * 1000, headers={"Content-Type": "image/png"})
@@ -41,6 +42,7 @@ def test_an_upload_is_shown_by_size_and_type(make_agent, cli):
     assert all(text in shown for text in ("5000", "image/png", *view["warnings"]))
 
 
+@pytest.mark.matrix_except("show")
 @pytest.mark.parametrize("command", ["show", "list"])
 def test_the_cli_leads_with_the_effect_and_ends_with_hashes(make_agent, cli, command):
     agent = make_agent(APPROVAL, create=f'{DESCRIPTION}\nshow = ["/amount", "/currency", "/reference"]')
@@ -68,6 +70,7 @@ def test_the_cli_escapes_the_text_of_the_agent(make_agent, cli):
         assert not re.search("(?m)[\x1b\u202e]|^forged", shown), shown
 
 
+@pytest.mark.matrix
 def test_the_cli_warns_if_the_body_was_not_recorded(make_agent, cli):
     operation = claim_without_digest(make_agent(APPROVAL), "k")
     for shown in (cli("approval", "show", operation["approval"]), cli("approval", "list")):
@@ -118,6 +121,7 @@ def test_lease_exec_waits_for_admission(cluster, tenant, background):
     assert running.result().stdout == "admitted\n"
 
 
+@pytest.mark.matrix_except("failed-201-1")
 @pytest.mark.parametrize(
     ("resolved", "status", "exit_code"), [("failed", 201, 1), ("succeeded", 400, 1), ("succeeded", 201, 0)]
 )

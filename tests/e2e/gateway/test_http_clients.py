@@ -134,6 +134,7 @@ def test_a_read_is_streamed_beyond_the_response_limit(make_agent, upstream):
         assert len(next(lines)) == 200_000
 
 
+@pytest.mark.matrix_except("long value")
 @pytest.mark.parametrize(
     ("body", "headers"),
     [

@@ -96,6 +96,7 @@ def node(cluster):
         yield proxy
 
 
+@pytest.mark.matrix
 def test_a_connection_that_closes_during_the_start_is_replaced(make_agent, upstream, node):
     agent = make_agent(env={"RINGFENCE_URL": node.url})
     warm_up(agent, upstream)
@@ -146,6 +147,7 @@ def test_no_outcome_is_unknown_when_the_server_closes_idle_connections(
         assert bool(server.counts["reused"]) == bool(idle_s), server.counts
 
 
+@pytest.mark.matrix
 def test_that_server_loses_a_write_of_an_ordinary_client():
     with (
         closing(ClosingServer(1)) as server,
@@ -157,6 +159,7 @@ def test_that_server_loses_a_write_of_an_ordinary_client():
             time.sleep(1 + CLOSE_IN_FLIGHT_S / 2)
 
 
+@pytest.mark.matrix
 def test_an_idle_connection_does_not_block_a_server_with_one_thread(make_agent):
     with closing(ClosingServer(600, is_threaded=False)) as server:
         agent = make_agent(url=server.url)
@@ -165,6 +168,7 @@ def test_an_idle_connection_does_not_block_a_server_with_one_thread(make_agent):
             assert result(agent.update()) == 200
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("work_s", [0.03, 0.3])
 def test_concurrent_writes_all_reach_a_server_with_one_thread(make_gateway, tenant, work_s):
     with (

@@ -67,6 +67,7 @@ def test_the_guard_accepts_the_approval(connect, service, tenant, options, polic
     assert service.get(PATH).status_code == 404
 
 
+@pytest.mark.matrix
 def test_an_approved_write_is_resent_after_a_lost_response(connect, service, tenant, upstream):
     applied = []
 

@@ -127,6 +127,7 @@ def test_a_missing_secret_costs_nothing(make_agent, upstream):
     assert result(agent.create("k")) == 201
 
 
+@pytest.mark.matrix
 def test_a_dropped_header_is_logged_once_for_each_upstream(make_agent, upstream):
     second = f"""
         [upstreams.wiki]

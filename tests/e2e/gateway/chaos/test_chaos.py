@@ -10,6 +10,8 @@ from .faults import APPLIED
 from .ledger import KEYED, LOOKUP, PLAIN, RESOURCES, SSH, VERSIONED
 from .network import POINTS
 
+pytestmark = pytest.mark.matrix
+
 
 @pytest.fixture
 def cluster(make_cluster):

@@ -7,13 +7,14 @@ from harness import wait_until
 from .checker import FAULT_EVENTS, unexercised
 from .ledger import KEYED, LOOKUP, PLAIN, SSH, VERSIONED
 
+pytestmark = pytest.mark.matrix
+
 
 @pytest.fixture
 def scenario(make_scenario):
     return make_scenario()
 
 
-@pytest.mark.matrix
 def test_run_without_faults_is_rejected(scenario):
     scenario.await_write(PLAIN)
     assert scenario.finish() == {}
@@ -27,7 +28,6 @@ def test_proxy_that_resends_is_detected(scenario):
     assert "duplicate" in scenario.finish()
 
 
-@pytest.mark.matrix
 def test_false_idempotency_declaration_is_detected(scenario):
     scenario.ledger.honors_keys = False
     scenario.await_write(KEYED)
@@ -35,7 +35,6 @@ def test_false_idempotency_declaration_is_detected(scenario):
     assert "duplicate" in scenario.finish()
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("point", "violation"), [("before send", "lost"), ("after send", "phantom")])
 def test_wrong_resolve_is_detected(scenario, point, violation):
     scenario.took_effect = lambda operation: not scenario.ledger.find_or_abort(operation)
@@ -43,7 +42,6 @@ def test_wrong_resolve_is_detected(scenario, point, violation):
     assert {violation, "misrecorded"} <= scenario.finish().keys()
 
 
-@pytest.mark.matrix
 def test_resolve_of_a_write_in_flight_is_detected(scenario):
     scenario.took_effect = lambda operation: False
     with scenario.held("before send", PLAIN):
@@ -51,28 +49,24 @@ def test_resolve_of_a_write_in_flight_is_detected(scenario):
     assert "reordered" in scenario.finish()
 
 
-@pytest.mark.matrix
 def test_proxy_that_finishes_a_cut_response_is_detected(scenario):
     scenario.network.finishes_responses = True
     scenario.cut_response("later", PLAIN)
     assert "reordered" in scenario.finish()
 
 
-@pytest.mark.matrix
 def test_false_unique_version_declaration_is_detected(scenario):
     scenario.ledger.checks_versions = False
     scenario.drop("after send", VERSIONED)
     assert "duplicate" in scenario.finish()
 
 
-@pytest.mark.matrix
 def test_lookup_that_confirms_any_write_is_detected(scenario):
     scenario.ledger.looks_up = False
     scenario.drop("before send", LOOKUP)
     assert {"lost", "misrecorded"} <= scenario.finish().keys()
 
 
-@pytest.mark.matrix
 def test_ssh_command_that_continues_in_the_background_is_detected(scenario, sshd):
     (sshd.home / "detach").touch()
     # These commands are acknowledged before they write, so only the ledger shows their progress.

@@ -102,7 +102,7 @@ def modules() -> list[ModuleType]:
     return [module for module in imported if hasattr(module, "ROWS")]
 
 
-def cases(rows: Collection[Row], confines_in_ci: bool = False) -> list[object]:
+def cases(rows: Collection[Row]) -> list[object]:
     """Return the parameters `row` and `case`. Each row runs `Case.RUN` again with both runs confined."""
 
     def parameter(row: Row, case: Case, name: str, is_in_ci: bool, *marks: pytest.MarkDecorator) -> object:
@@ -111,8 +111,7 @@ def cases(rows: Collection[Row], confines_in_ci: bool = False) -> list[object]:
             marks += (pytest.mark.long if row.is_slow else pytest.mark.matrix,)
         return pytest.param(row, case, id=f"{'_'.join(words)}-{name}", marks=marks)
 
-    confined = [row for row in rows if confines_in_ci and row.in_ci]
     return [
         *(parameter(row, case, case, case in row.in_ci) for row in rows for case in Case),
-        *(parameter(row, Case.RUN, "confined", row in confined, pytest.mark.confined) for row in rows),
+        *(parameter(row, Case.RUN, "confined", False, pytest.mark.confined) for row in rows),
     ]

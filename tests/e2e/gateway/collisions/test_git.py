@@ -136,12 +136,13 @@ ROWS = [
 ]
 
 
-@pytest.mark.parametrize(("row", "case"), cases(ROWS, confines_in_ci=True))
+@pytest.mark.parametrize(("row", "case"), cases(ROWS))
 def test_collision(row, case, request, check_recorded):
     check_recorded(row, case, Repository(request, case))
 
 
 # A push is the same in both versions, so one row checks how the gateway reads the older list of refs.
+@pytest.mark.matrix
 @pytest.mark.parametrize(("row", "case"), cases([row for row in ROWS if row.in_ci]))
 def test_protocol_version_0_has_the_same_result(row, case, request):
     check(row, case, Repository(request, case, protocol=0))

@@ -61,13 +61,14 @@ def assert_fast_forwards(repository, script):
     assert "theirs" in repository.history()
 
 
-@pytest.mark.parametrize("case", in_ci([Case.RUN, Case.OUTSIDE], Case.RUN))
-@pytest.mark.parametrize("history", in_ci(HISTORIES, "deltified commits"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("case", [Case.RUN, Case.OUTSIDE])
+@pytest.mark.parametrize("history", HISTORIES)
 def test_a_fast_forward_from_an_unfetched_commit_passes(request, history, case):
     assert_fast_forwards(fall_behind(Repository(request, case)), HISTORIES[history])
 
 
-@pytest.mark.matrix_except("one commit")
+@pytest.mark.matrix
 @pytest.mark.parametrize("history", HISTORIES)
 def test_the_same_history_without_the_unfetched_commit_is_rejected(request, history):
     repository = fall_behind(Repository(request))
@@ -95,7 +96,7 @@ def test_a_push_over_a_fetched_or_pushed_commit_costs_no_request(request):
     assert (repository.history()[0], repository.own_requests()) == ("amended", 0)
 
 
-@pytest.mark.matrix_except("--force")
+@pytest.mark.matrix
 @pytest.mark.parametrize("option", ["--force", "--force-with-lease"])
 def test_a_new_run_rewrites_what_an_earlier_run_pushed(request, option):
     repository = Repository(request)

@@ -231,6 +231,7 @@ def collide(site, case, read, *changes):
     return agents
 
 
+@pytest.mark.matrix
 def test_a_query_clears_a_rejection_only_if_it_selects_the_changed_field(github_site):
     agents = collide(github_site, Case.OUTSIDE, VIEW, THEIR_BODY)
     rejection = shell(agents.agent, PATCH_BODY.script).stderr

@@ -122,7 +122,8 @@ def test_a_command_works_as_directly_in_a_run_limited_to_its_repository(
     assert operations(tenant) == [(f"{WIDGETS}/{each}", "mutate", "succeeded") for each in COMMANDS[command]]
 
 
-@pytest.mark.parametrize("name", in_ci(ELSEWHERE, "edit", "node", "owner", "mutation"))
+@pytest.mark.matrix_except("edit", "node")
+@pytest.mark.parametrize("name", ELSEWHERE)
 def test_a_limited_run_cannot_reach_another_repository(github_site, limited, name):
     finished = shell(limited, ELSEWHERE[name])
     assert finished.returncode == 1 and "outside_allowance" in finished.stderr, finished
@@ -130,7 +131,8 @@ def test_a_limited_run_cannot_reach_another_repository(github_site, limited, nam
     assert all(is_discovery(each) or is_node_lookup(each) for each in github_site.github.server.requests)
 
 
-@pytest.mark.parametrize("command", in_ci(REST_EQUIVALENTS, "gh issue edit 1 --add-label docs"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("command", REST_EQUIVALENTS)
 def test_a_mutation_has_the_resource_of_its_rest_request(limited, tenant, command):
     succeeded(shell(limited, f"{command}; {REST_EQUIVALENTS[command]}"))
     first, second = (resource for resource, _, _ in operations(tenant))

@@ -54,6 +54,7 @@ def test_the_commands_of_a_working_tree_share_a_run(start, unnamed, tenant, upst
     assert [request.body for request in upstream.writes] == [b"other", b"fresh"]
 
 
+@pytest.mark.matrix
 def test_a_budget_spans_the_commands_of_one_name(start, tenant, upstream, tmp_path):
     tenant.set_rules({"scope": "ops/files/**", "approval_after": 2})
 
@@ -76,6 +77,7 @@ def test_another_directory_or_allow_list_has_its_own_run(unnamed, tenant, tmp_pa
     assert sorted(len(run["allow"] or []) for run in runs(tenant)) == [0, 0, 1, 2]
 
 
+@pytest.mark.matrix
 def test_a_busy_run_is_not_shared_until_its_command_is_killed(launch, gateway, unnamed, tenant, tmp_path):
     first = Session(launch, tmp_path, gateway, is_named=False)
     [shared] = runs(tenant)
@@ -124,6 +126,7 @@ def test_a_killed_commands_lease_still_excludes_the_next(launch, gateway, unname
     assert output(unnamed(["echo", "ran"], *scope), 3) == ""
 
 
+@pytest.mark.matrix
 def test_a_read_in_one_command_protects_the_write_of_the_next(start, tenant, upstream):
     output(start(READ, *JOIN))
     output(start(put(body="other")))

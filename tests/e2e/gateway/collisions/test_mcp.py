@@ -185,6 +185,7 @@ def test_collision(row, case, site, cleanup, request, capture, check_recorded):
     )
 
 
+@pytest.mark.matrix
 def test_a_draft_without_a_read_tool_gets_a_warning(site, binaries, tmp_path):
     def checked(config):
         (tmp_path / "gateway.toml").write_text(config)

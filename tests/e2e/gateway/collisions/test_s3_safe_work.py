@@ -14,6 +14,8 @@ from .runner import finish, named_command, succeeded
 from .s3_clients import boto3, delta_append, polars, python, tofu_module
 from .s3_store import wait_for_next_second, writes
 
+pytestmark = pytest.mark.matrix
+
 APPLY = "tofu apply -auto-approve -lock-timeout=60s -var owner="
 
 
@@ -28,7 +30,6 @@ def assert_stale(finished):
     assert finished.returncode != 0 and "stale_version" in finished.stderr, finished.stderr
 
 
-@pytest.mark.matrix
 def test_opentofu_takes_the_lock_file_when_it_becomes_free(s3, pair):
     waiter, holder = pair
     for shell in pair:
@@ -49,7 +50,6 @@ def test_opentofu_takes_the_lock_file_when_it_becomes_free(s3, pair):
     assert s3.store.list_keys() == ["state"] and b'"last"' in s3.store.get("state")
 
 
-@pytest.mark.matrix
 def test_opentofu_unlocks_without_using_the_starter_budget(s3, tenant, tmp_path):
     install_starter_policy(tenant, "s3", tmp_path)
     agent = s3.under_exec()
@@ -66,7 +66,6 @@ def test_opentofu_unlocks_without_using_the_starter_budget(s3, tenant, tmp_path)
 
 
 # polars starts with the last 256 KiB, so it never reads the first byte of a larger file.
-@pytest.mark.matrix
 @pytest.mark.parametrize(("rows", "rival"), [(100_000, "under_exec"), (100_000, "direct"), (1, "under_exec")])
 def test_polars_clears_a_rejection_by_reading_again(s3, rows, rival):
     agent, rival, url = s3.under_exec(), getattr(s3, rival)(), "s3://BUCKET/table.parquet"
@@ -82,7 +81,6 @@ def test_polars_clears_a_rejection_by_reading_again(s3, rows, rival):
     assert rival.run(polars(f'print(*pl.read_parquet("{url}").columns)')) == "n theirs ours\n"
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("is_outside", [False, True])
 def test_boto3_clears_a_rejection_after_a_deletion(s3, is_outside):
     agent = s3.under_exec()
@@ -100,7 +98,6 @@ def test_boto3_clears_a_rejection_after_a_deletion(s3, is_outside):
     assert s3.store.get("a") == b"new"
 
 
-@pytest.mark.matrix
 def test_a_folder_marker_and_bucket_tags_change_no_file(s3, pair):
     agent, rival = pair
     s3.store.put("site/a", b"start")
@@ -115,7 +112,6 @@ def test_a_folder_marker_and_bucket_tags_change_no_file(s3, pair):
     assert s3.store.get("site/a") == b"edited"
 
 
-@pytest.mark.matrix
 def test_a_run_marks_a_folder_that_its_own_upload_created(s3):
     # SeaweedFS reports a marker for every folder that has a file.
     agent = s3.under_exec()
@@ -124,7 +120,6 @@ def test_a_run_marks_a_folder_that_its_own_upload_created(s3):
     agent.run(boto3('for key in ("site/a", "site/"): s3.put_object(Bucket="BUCKET", Key=key)'))
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("s3", ["seaweedfs", "moto"], indirect=True)
 def test_a_run_builds_on_each_kind_of_its_own_writes(s3):
     s3.store.put("source", b"source")
@@ -147,7 +142,6 @@ def test_a_run_builds_on_each_kind_of_its_own_writes(s3):
     assert (len(s3.store.received(writes("a"))), s3.store.get("a")) == (12, None)
 
 
-@pytest.mark.matrix_except("_last_checkpoint")
 @pytest.mark.parametrize("name", ["_last_checkpoint", "00000000000000000002.checkpoint.parquet"])
 def test_runs_may_overwrite_each_others_delta_checkpoints(s3, name):
     first, second, key = s3.rival_run(), s3.rival_run(), f"table/_delta_log/{name}"
@@ -158,7 +152,6 @@ def test_runs_may_overwrite_each_others_delta_checkpoints(s3, name):
     assert s3.store.get(key) == b"first"
 
 
-@pytest.mark.matrix
 def test_two_deltalake_appenders_checkpoint_at_every_commit(s3, pair):
     agent, rival = pair
     # At this point the agent has read `_last_checkpoint`, and is about to overwrite it.
@@ -196,7 +189,6 @@ def test_two_restic_clients_back_up_and_one_prunes(pair):
     assert rival.run('restic dump --path "$HOME/data" latest data') == f"second {rival.home}\n"
 
 
-@pytest.mark.matrix
 def test_a_write_only_credential_skips_the_read(s3, tenant):
     s3.key_id = WRITE_ONLY_KEY_ID
     upload = boto3('for body in (b"first", b"second"): s3.put_object(Bucket="BUCKET", Key="a", Body=body)')
@@ -226,7 +218,6 @@ def test_many_reads_and_many_changes_elsewhere_do_not_block_a_new_key(s3):
     assert s3.store.get("new") == b"new\n"
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "key", ["a b+c%20", "it's $HOME & <caf\u00e9>?*", "n" * 250], ids=["encoded", "quoted", "long"]
 )

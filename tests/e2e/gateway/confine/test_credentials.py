@@ -17,6 +17,7 @@ def test_a_write_passes_through_the_gateway_within_the_allowance(owner, cluster)
     assert write.headers["authorization"] == f"Bearer {cluster.secret.read_text()}"
 
 
+@pytest.mark.matrix_except("ordinary-confined")
 @pytest.mark.parametrize("wrap", [plain, confined])
 def test_only_an_unconfined_command_can_approve_its_own_write(owner, cluster, wrap):
     owner.run("rm -f resume")
@@ -82,6 +83,7 @@ def test_a_second_exec_works_and_gains_nothing(account, cluster, other):
     assert other.connection_count == 1
 
 
+@pytest.mark.matrix
 def test_a_second_confinement_cannot_add_a_host(account, other, public):
     probe = confined(f"{CURL} {other.url}", f"--host 127.0.0.1:{other.port}")
     assert "already confined" in account.only_unconfined(probe, f"--read {public}/bin/bwrap")

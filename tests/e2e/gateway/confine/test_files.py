@@ -16,6 +16,7 @@ def test_a_canary_in_the_home_directory_is_hidden(account):
         account.only_unconfined("cat ~/canary || cat ../canary || cat link", options)
 
 
+@pytest.mark.matrix_except("ordinary")
 @both_users
 def test_only_writes_to_the_working_directory_last(account, public):
     script = f"ls -A ~; id -u; touch kept ~/lost {public}/lost"
@@ -58,6 +59,7 @@ def test_a_working_directory_that_would_reveal_too_much_is_refused(account, dire
     assert reason in account.refused(before=f"cd {directory};")
 
 
+@pytest.mark.matrix
 def test_a_working_directory_can_have_spaces_and_be_reached_through_a_link(account):
     script = f"mkdir 'my é'; ln -s \"$PWD/my é\" ~/link; cd ~/link; {confined('touch new; pwd')}"
     assert account.run(script) == f"{account.directory}/my é"

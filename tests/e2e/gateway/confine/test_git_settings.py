@@ -49,6 +49,7 @@ def with_lfs(account):
     return account
 
 
+@pytest.mark.matrix
 def test_an_lfs_file_is_committed_as_a_pointer_or_not_at_all(with_lfs):
     assert "git-lfs" in with_lfs.blocked("git add large.bin")
     with_lfs.run(confined(f"git add .; {COMMIT}; rm large.bin; git checkout large.bin", "--read ~/bin"))
@@ -74,6 +75,7 @@ def test_an_optional_filter_is_not_skipped_because_its_program_is_hidden(account
     assert account.run(confined(script, "--read ~/bin")) == "removed"
 
 
+@pytest.mark.matrix
 def test_a_commit_is_signed_or_fails(account):
     account.run("""
         mkdir ~/keys; ssh-keygen -qt ed25519 -N '' -f ~/keys/signing

@@ -9,7 +9,7 @@ import pytest
 
 from gateway.presets.exec_support import FILE
 from gateway.real.support import TOOLS
-from harness.selection import first_in_ci, in_ci
+from harness.selection import first_in_ci
 
 from .account import CURL, DIRECT_CURL, both_users, confined, plain
 
@@ -100,7 +100,8 @@ def test_a_socket_that_was_bound_by_a_relative_path_is_unreachable(account, list
     account.only_unconfined(f"{CONNECT} run/a.sock")
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "direct", "tunnel"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_refusal_is_printed_once_with_its_option(resolving, client):
     errors = resolving.blocked(" || ".join(3 * [f"{CLIENTS[client]} {NAME}"]))
     printed = [line for line in errors.splitlines() if line.startswith("ringfence:")]
@@ -122,6 +123,7 @@ def test_a_client_that_ignores_the_proxy_reaches_the_gateway(account, cluster):
     assert "authorization" in cluster.upstream.writes[0].headers
 
 
+@pytest.mark.matrix
 def test_the_command_reaches_its_own_servers(account):
     account.write("server.pl", SERVER)
     script = f"""

@@ -42,6 +42,7 @@ def test_env_passes_or_sets_a_variable(account):
     assert finished.stdout == "passed,x=y z,,unset\n" and "--env D passes nothing" in finished.stderr
 
 
+@pytest.mark.matrix
 def test_options_add_to_the_file_whose_paths_are_relative_to_it(account, other):
     account.run("cd; mkdir in out; echo data >in/file")
     lists = (

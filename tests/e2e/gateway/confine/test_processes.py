@@ -25,6 +25,7 @@ def shell(account, cleanup):
     return shell
 
 
+@pytest.mark.matrix
 @both_users
 @both_ways
 def test_a_command_prompts_and_can_be_suspended_resumed_and_interrupted(account, shell, wrap):
@@ -61,11 +62,13 @@ def test_a_confined_command_cannot_type_into_the_terminal(shell):
     assert ["not permitted" in shell.run(wrap(probe))[1] for wrap in (plain, confined)] == [False, True]
 
 
+@pytest.mark.matrix
 @both_ways
 def test_a_command_can_open_its_own_terminal(account, wrap):
     assert account.run(wrap("script -qec tty /dev/null")).startswith("/dev/pts/")
 
 
+@pytest.mark.matrix_except("confined-ordinary")
 @both_users
 @both_ways
 def test_a_command_handles_a_signal_and_chooses_its_exit_code(account, wrap):
@@ -75,9 +78,8 @@ def test_a_command_handles_a_signal_and_chooses_its_exit_code(account, wrap):
     assert output(process, 7) == "handled\n"
 
 
-@pytest.mark.parametrize(
-    ("command", "code"), first_in_ci(("sh -c 'kill $$'", 143), ("missing", 127), ("./", 126))
-)
+@pytest.mark.matrix
+@pytest.mark.parametrize(("command", "code"), [("sh -c 'kill $$'", 143), ("missing", 127), ("./", 126)])
 def test_a_failure_has_the_same_exit_code(account, command, code):
     for option in ("", "--confine"):
         assert account.run(f"ringfence exec {option} -- {command} || echo $?") == str(code)

@@ -12,6 +12,7 @@ def bare_path(account):
     return account.home / "bin"
 
 
+@pytest.mark.matrix
 def test_without_bubblewrap_the_error_names_its_package(account, bare_path):
     assert "apt install bubblewrap" in account.refused(before=f"PATH={bare_path}")
     account.run(f"PATH={bare_path} {plain('true')}")
@@ -29,11 +30,13 @@ def failure_of_bubblewrap(account, version, wrapper=""):
     return account.refused(before=f"chmod +x ~/bin/bwrap; {wrapper} env PATH=$HOME/bin:$PATH", code=126)
 
 
+@pytest.mark.matrix
 def test_the_error_for_an_old_bubblewrap_names_a_source_of_a_new_one(account):
     errors = failure_of_bubblewrap(account, "0.6.1")
     assert all(part in errors for part in ("0.8 or later", "Ubuntu 22.04", "conda-forge"))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_restricted", [True, False])
 def test_the_error_names_the_apparmor_profile_if_the_kernel_requires_one(account, is_restricted):
     account.write("~/kernel/apparmor_restrict_unprivileged_userns", f"{is_restricted:d}\n")
@@ -42,6 +45,7 @@ def test_the_error_names_the_apparmor_profile_if_the_kernel_requires_one(account
     assert ("apparmor_parser" in errors) == is_restricted and "22.04" not in errors
 
 
+@pytest.mark.matrix_except("ordinary")
 @both_users
 def test_without_user_namespaces_the_error_gives_a_remedy(account):
     restricted = "bwrap --unshare-user --disable-userns --dev-bind / /"

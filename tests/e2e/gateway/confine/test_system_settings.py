@@ -5,21 +5,20 @@ from pathlib import Path
 
 import pytest
 
-from harness.selection import first_in_ci
-
 from .account import both_users, confined
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "command",
-    first_in_ci(
+    [
         "getent rpc portmapper",
         "getent networks loopback",
         "dpkg-vendor --query Vendor",
         "echo .TH a 1 | groff -man -Tascii 2>&1",
         "/sbin/ldconfig -NXv 2>/dev/null | grep /etc/",
         "mvn --offline --version",
-    ),
+    ],
 )
 @pytest.mark.parametrize("user", ["ordinary"])
 def test_a_program_prints_the_same_as_outside(account, command):

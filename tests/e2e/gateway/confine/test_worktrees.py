@@ -56,6 +56,7 @@ def test_the_main_checkout_stays_hidden_and_its_hooks_read_only(account, linked)
     linked.only_unconfined("cat ~/project/private || touch ~/project/.git/hooks/pre-commit")
 
 
+@pytest.mark.matrix
 def test_a_new_shared_setting_that_runs_a_command_is_reported(linked):
     assert "core.fsmonitor" in linked.attempt(confined("git config core.fsmonitor ./tool")).stderr
 
@@ -65,6 +66,7 @@ def test_a_copy_of_a_worktree_does_not_get_its_repository(account, linked):
     replace(linked, directory=account.home / "copy").only_unconfined("cat ~/project/.git/HEAD")
 
 
+@pytest.mark.matrix
 def test_prune_in_a_linked_worktree_keeps_a_later_sibling(account, linked):
     resume = paused(linked, "git worktree prune")
     account.run("git worktree add -q ~/later; cd ~/later; touch new; git add new")

@@ -77,7 +77,7 @@ def assert_all_are_masked(client, secrets):
     assert "canary" not in client.gateway.log
 
 
-@pytest.mark.matrix_except("aws")
+@pytest.mark.matrix
 @both_conventions
 def test_writes_continue_through_ten_renewals(client, plugin, clock):
     wait_for_credential(client)
@@ -141,6 +141,7 @@ def test_a_failing_program_stops_writes_only_after_the_expiry(client, plugin, cl
     assert write(client) == token(1)
 
 
+@pytest.mark.matrix
 def test_a_write_can_be_retried_if_the_program_fails_from_the_start(client, plugin, upstream):
     plugin.set_action("exit 3")
     response = client.put("/files/a")
@@ -176,7 +177,7 @@ def test_a_credential_without_an_expiry_is_reused_and_later_replaced(client, plu
     assert write(client) == token(1)
 
 
-@pytest.mark.matrix_except("kubernetes")
+@pytest.mark.matrix
 @both_conventions
 def test_a_revoked_credential_is_replaced_and_hides_no_change(client, plugin, upstream, convention):
     is_aws = convention == "aws"
@@ -204,6 +205,7 @@ def test_a_revoked_credential_is_replaced_and_hides_no_change(client, plugin, up
     assert (send("GET"), send("DELETE"), len(plugin.pids)) == (200, 200, 2)
 
 
+@pytest.mark.matrix
 @only_aws
 def test_a_failed_head_renews_only_a_rejected_credential(client, plugin, upstream):
     def head():

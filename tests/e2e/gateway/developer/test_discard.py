@@ -24,6 +24,7 @@ def bob(developer):
     return developer.worktree("bob")
 
 
+@pytest.mark.matrix
 def test_a_fetched_commit_is_not_dropped_and_the_advice_includes_it(ann, bob, repository):
     ann.passes(f"git change draft; {PUSH}")
     bob.passes(f"{JOIN}; git change theirs; {PUSH}")
@@ -78,8 +79,8 @@ IDENTITIES = {
 }
 
 
-@pytest.mark.matrix_except("other-name")
-@pytest.mark.parametrize("case", in_ci(IDENTITIES, "same-name", "other-name"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("case", IDENTITIES)
 def test_an_agent_is_its_name_or_else_its_working_tree(ann, bob, case):
     first, first_options, second, second_options, is_same = IDENTITIES[case]
     ann.run("mkdir src; ln -s ann ~/link")
@@ -104,7 +105,8 @@ def test_another_principal_with_the_same_name_is_another_agent(ann):
     ann.is_held(f"git amend two; {FORCE}", f"--name one --token {token}")
 
 
-@pytest.mark.parametrize("detour", in_ci(["true", "git push origin HEAD:copy"], "git push origin HEAD:copy"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("detour", ["true", "git push origin HEAD:copy"])
 def test_an_approved_rewrite_does_not_make_the_commits_the_rewriters_own(ann, bob, repository, detour):
     bob.passes(f"git change theirs; {PUSH}")
     ann.is_held(f"{JOIN}; git commit -q --amend -m reworded; {detour}; {FORCE}", approve=True)

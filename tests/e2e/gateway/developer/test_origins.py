@@ -6,12 +6,13 @@ from dataclasses import replace
 import pytest
 
 from harness.gateway import Reply
-from harness.selection import in_ci
 
 from ..faults.injector import Fault, error
 from ..presets.git_servers import HOST
 from .developer import Developer
 from .forge import SITE
+
+pytestmark = pytest.mark.matrix
 
 BITBUCKET_USER = "x-bitbucket-api-token-auth"
 
@@ -56,7 +57,7 @@ def azure(front, repository):
     return f"https://org@{HOST}/org/_git/app"
 
 
-@pytest.mark.parametrize("origin", in_ci([ssh, ssh_alias, gitlab, bitbucket, azure], ssh))
+@pytest.mark.parametrize("origin", [ssh, ssh_alias, gitlab, bitbucket, azure])
 def test_an_origin_is_added_and_protected(newcomer, forge, repository, origin):
     newcomer.run(f"git remote set-url origin {origin(forge.front, repository)}")
     newcomer.add_forge(forge)
@@ -65,7 +66,6 @@ def test_an_origin_is_added_and_protected(newcomer, forge, repository, origin):
     assert "third" in repository.files("main")
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["org/_git/app", "org/app/_git/app"])
 def test_both_names_of_an_azure_repository_meet_its_rules(developer, forge, repository, set_rules, name):
     azure(forge.front, repository)

@@ -8,6 +8,8 @@ from harness import wait_until
 from .developer import CONFINE
 from .forge import SITE
 
+pytestmark = pytest.mark.matrix
+
 
 def open_pull_request(repository, token=""):
     credential = f"-H 'Authorization: token {token}'" if token else ""
@@ -28,14 +30,12 @@ def test_a_pull_request_is_opened_only_with_the_users_own_token(developer, forge
     assert [each["title"] for each in forge.api.get(f"{path}/pulls").json()] == ["Fix"]
 
 
-@pytest.mark.matrix
 def test_a_confined_command_is_told_the_remedy(developer, repository, forge):
     outcome = developer.fails(open_pull_request(repository, forge.user_token), "403", CONFINE)
     assert "gateway add" in outcome.output, outcome.output
     assert not forge.front.writes
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "endpoint",
     [

@@ -8,6 +8,8 @@ from harness import REPOSITORY
 
 from ..faults.injector import matching
 
+pytestmark = pytest.mark.matrix
+
 # Git stores a commit as a delta of a longer one that shares such text, and reuses that delta in a push.
 TRAILER = "Generated with an agent (https://agent.example.test)\nCo-Authored-By: Agent <agent@example.test>"
 # Only in the bare clone itself does git write a bitmap, with which a push can put files before commits.
@@ -71,14 +73,12 @@ def test_a_thin_commit_after_its_files_is_traced(compare, repository, forge):
     tree.fails(f"{PUSH} --force", "forbidden")
 
 
-@pytest.mark.matrix
 def test_a_thin_commit_on_a_new_branch_is_the_runs_own(compare):
     compare(f"""
         {commit("Add the first notes")}; {PUSH}; {commit("Add more")}; {GC}
         {PUSH}:refs/heads/topic; git push --porcelain $URL :topic""")
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("repack", REPACKS)
 def test_a_repacked_history_with_merges_is_pushed(compare, repack):
     compare("\n".join(history(repack, REPACKS[repack])))

@@ -6,7 +6,8 @@ import pytest
 
 from gateway.confine.account import plain
 from harness import wait_until
-from harness.selection import in_ci
+
+pytestmark = pytest.mark.matrix
 
 SCRIPTS = {
     "submodule": """git -c protocol.file.allow=always submodule -q add $SEED 'a b'
@@ -28,14 +29,13 @@ SCHEDULERS = {
 }
 
 
-@pytest.mark.parametrize("script", in_ci(SCRIPTS, "submodule", "functions"))
+@pytest.mark.parametrize("script", SCRIPTS)
 def test_the_output_is_the_same(developer, repository, script):
     user = developer.with_env(SEED=repository.path)
     work = f"exec 2>&1; rm -rf ~/copy; git clone -q $SEED ~/copy; cd ~/copy; {SCRIPTS[script]}"
     assert user.run(plain(work)) == user.run(work) != ""
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("scheduler", SCHEDULERS)
 def test_maintenance_is_scheduled_with_gits_own_directory(developer, scheduler):
     # Git also calls the other scheduler, to remove an earlier schedule.
@@ -60,26 +60,22 @@ def other_git(developer):
     return developer.home / "other"
 
 
-@pytest.mark.matrix
 def test_a_second_installation_runs_its_own_programs(developer, other_git):
     usual = developer.run("command -v git").strip()
     user = developer.with_env(PATH=f"{other_git}/bin:{developer.env['PATH']}")
     user.passes(f"{usual} pull; {usual} -c alias.own='!git fetch && true' own")
 
 
-@pytest.mark.matrix
 def test_a_second_installation_keeps_a_subcommand_that_the_first_lacks(developer, other_git):
     usual = developer.run("command -v git")
     user = developer.with_env(PATH=f"{other_git}/bin:{developer.env['PATH']}")
     user.passes(f"{usual} sh-i18n--envsubst --variables text")
 
 
-@pytest.mark.matrix
 def test_the_users_directory_of_programs_is_kept(developer, other_git):
     developer.with_env(GIT_EXEC_PATH=other_git / "core").fails("git fetch", "other helper")
 
 
-@pytest.mark.matrix
 def test_a_daemon_can_use_git_after_exec_has_ended(developer, cleanup):
     daemon = "touch ready; while [ -e ready ]; do sleep 0.1; done; git submodule status && touch done"
     developer.passes(f"""

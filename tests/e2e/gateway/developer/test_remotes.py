@@ -89,7 +89,8 @@ def test_a_spelling_that_appears_later_is_reported_at_the_push(developer, reposi
     assert "not protected" in outcome.output + outcome.notices
 
 
-@pytest.mark.parametrize("status", in_ci([401, 403, 404], 403))
+@pytest.mark.matrix
+@pytest.mark.parametrize("status", [401, 403, 404])
 def test_an_ssh_push_that_the_token_cannot_make_keeps_working_on_request(
     developer, repository, forge, status
 ):

@@ -9,9 +9,10 @@ import pytest
 
 from gateway.confine.account import plain
 from harness import wait_until
-from harness.selection import in_ci
 
 from ..faults.injector import Fault, matching
+
+pytestmark = pytest.mark.matrix
 
 
 def start_waiting_push(developer):
@@ -31,7 +32,6 @@ def test_a_push_behind_a_lease_says_so(developer, repository):
     assert "lease" in push.stdout, push.stdout
 
 
-@pytest.mark.matrix
 def test_a_push_behind_an_unfinished_one_says_so(developer, forge, cleanup):
     may_respond, is_push = threading.Event(), matching("POST", "/git-receive-pack")
     cleanup.callback(may_respond.set)
@@ -49,9 +49,7 @@ def test_a_denied_push_is_listed(developer, repository):
     assert [each["state"] for each in listed] == ["canceled"]
 
 
-@pytest.mark.parametrize(
-    "command", in_ci(["op list", "op list --output json", "run list", "policy show"], "op list")
-)
+@pytest.mark.parametrize("command", ["op list", "op list --output json", "run list", "policy show"])
 def test_a_closed_pipe_is_not_reported(developer, command):
     developer.passes("git push origin main:topic")
     reader, writer = os.pipe()

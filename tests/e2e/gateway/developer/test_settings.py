@@ -7,13 +7,14 @@ import pytest
 
 from gateway.confine.account import plain
 from harness.gateway import Reply
-from harness.selection import in_ci
 
 from ..faults.injector import Injector
 from ..presets.git_servers import HOST, OWNER
 from ..presets.github_network import issue_certificate
 from .developer import CONFINE, USE_LFS
 from .forge import SITE
+
+pytestmark = pytest.mark.matrix
 
 OTHER_HOST = "other.example.test"
 CLONE = "git clone -q $SEED app; git -C app remote set-url origin $URL"
@@ -104,18 +105,16 @@ def compare(user, repository, source):
     return expected[0]
 
 
-@pytest.mark.parametrize("source", in_ci(SOURCES, "clone-below"))
+@pytest.mark.parametrize("source", SOURCES)
 def test_the_users_ca_is_trusted(over_https, repository, source):
     compare(over_https, repository, SOURCES[source])
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("source", SOURCES)
 def test_the_users_ssh_command_runs(over_ssh, repository, source):
     assert "own ssh" in compare(over_ssh, repository, SOURCES[source])
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "source",
     [
@@ -128,12 +127,10 @@ def test_git_ssh_keeps_its_rank(over_ssh, repository, source):
     assert "own ssh" in compare(over_ssh, repository, source)
 
 
-@pytest.mark.matrix
 def test_a_host_with_an_unknown_ca_stays_untrusted(over_https):
     over_https.fails("git ls-remote $URL", "certificate")
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("names", DROPPED)
 def test_a_tool_that_drops_variables_still_reaches_the_protected_host(developer, forge, names):
     script = f"unset $({DROPPED[names]}); git fetch"
@@ -142,25 +139,21 @@ def test_a_tool_that_drops_variables_still_reaches_the_protected_host(developer,
     developer.passes(script)
 
 
-@pytest.mark.matrix
 def test_the_protected_host_works_with_a_later_ca_for_it(developer, forge):
     developer.passes(f"git config http.{SITE}/{OWNER}.sslCAInfo {forge.ca_file}; git fetch")
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("source", in_ci(SOURCES, "clone-c"))
+@pytest.mark.parametrize("source", SOURCES)
 def test_the_users_directory_of_cas_is_trusted(over_https, repository, source):
     over_https.run("mkdir ~/cas; cp $VALUE ~/cas/own.pem; openssl rehash ~/cas")
     user = over_https.with_env(KEY="http.sslCAPath", VARIABLE="GIT_SSL_CAPATH", VALUE=over_https.home / "cas")
     compare(user, repository, SOURCES[source])
 
 
-@pytest.mark.matrix
 def test_a_nested_exec_reaches_both_hosts(over_ssh):
     over_ssh.passes(plain("git ls-remote $URL; git fetch"))
 
 
-@pytest.mark.matrix
 def test_lfs_runs_the_users_ssh_command(over_ssh):
     over_ssh.write("~/own/ssh", '#!/bin/sh\necho "$*" >>~/calls; exit 1\n')
     over_ssh.run("git remote set-url origin $URL; git config $KEY $VALUE; git config lfs.ssh.retries 0")
@@ -169,7 +162,6 @@ def test_lfs_runs_the_users_ssh_command(over_ssh):
         assert "git-lfs-authenticate" in over_ssh.run("cat ~/calls; rm ~/calls")
 
 
-@pytest.mark.matrix
 def test_a_redirect_to_the_protected_host_works(developer, repository, forge):
     other = developer.api()
     other.default = lambda request: Reply(302, headers={"Location": SITE + request.path})
@@ -177,30 +169,25 @@ def test_a_redirect_to_the_protected_host_works(developer, repository, forge):
         developer.passes(f"git {options} ls-remote {other.url}/{repository.name}.git")
 
 
-@pytest.mark.matrix
 def test_a_ca_is_trusted_only_by_the_command_that_names_it(over_https):
     over_https.fails("git -c $KEY=$VALUE ls-remote $URL || exit 0; git ls-remote $URL", "certificate")
 
 
-@pytest.mark.matrix
 def test_a_missing_ca_file_fails_only_for_other_hosts(over_https):
     over_https.passes("git -c $KEY=/absent fetch")
     over_https.fails("git -c $KEY=/absent ls-remote $URL", "CA")
 
 
-@pytest.mark.matrix
 def test_a_nested_exec_keeps_a_later_ca(over_https):
     over_https.passes(plain("git config $KEY $VALUE; git ls-remote $URL; git fetch"))
 
 
-@pytest.mark.matrix
 def test_lfs_trusts_a_later_ca_of_another_host(over_https):
     over_https.run(f"{USE_LFS}; git remote set-url origin $URL")
     over_https.fails("git lfs locks", "certificate")
     over_https.passes("git -c $KEY=$VALUE lfs locks")
 
 
-@pytest.mark.matrix
 def test_a_confined_command_keeps_a_ca_that_it_can_read(over_https):
     over_https.run("cp $VALUE own.pem")
     options = f"{CONFINE} --env URL --host {over_https.env['URL'].split('@')[1].split('/')[0]}"
@@ -208,12 +195,10 @@ def test_a_confined_command_keeps_a_ca_that_it_can_read(over_https):
     over_https.passes("git config http.sslCAInfo own.pem; git ls-remote $URL; git fetch", options)
 
 
-@pytest.mark.matrix
 def test_a_confined_command_keeps_its_ssh_command(developer):
     developer.fails(f"git -c core.sshCommand='echo own ssh >&2' ls-remote {OTHER_HOST}:a", "own ssh", CONFINE)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "prepare", [":", "git config core.sshCommand 'ssh -q'", "export GIT_SSH_COMMAND=ssh"]
 )

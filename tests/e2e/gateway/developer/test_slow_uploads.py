@@ -12,6 +12,8 @@ from ..presets.slow_link import SlowLink
 from ..transparent.support import MIB
 from .developer import USE_LFS
 
+pytestmark = pytest.mark.matrix
+
 IDLE_LIMIT_S = 5
 
 

@@ -181,6 +181,7 @@ def test_a_rule_on_an_object_holds_the_deletion_of_its_definition(start, tenant,
     assert "deletionTimestamp" not in apiserver.get(protected).raise_for_status().json()["metadata"]
 
 
+@pytest.mark.matrix
 def test_one_decision_carries_a_helm_upgrade(start, tenant, apiserver, path):
     output(start(INSTALL))
     tenant.set_rules({"scope": "k8s/**", "approval": "per_run"})
@@ -190,6 +191,7 @@ def test_one_decision_carries_a_helm_upgrade(start, tenant, apiserver, path):
     assert apiserver.get(path(SETTINGS)).json()["data"] == {"mode": "second"}
 
 
+@pytest.mark.matrix
 def test_a_protobuf_request_shows_its_object(start, tenant, namespace):
     tenant.set_rules(GATED)
     process = start(f"{ADMIN} -v=8")

@@ -99,6 +99,7 @@ def test_work_beside_a_protected_folder_passes(start, tenant, server, bucket):
     assert server.keys(bucket) == ["keep/a", "keeper"]
 
 
+@pytest.mark.matrix
 def test_parallel_deletes_through_two_replicas_remove_exactly_the_budget(
     start, make_replica, tenant, server, bucket
 ):

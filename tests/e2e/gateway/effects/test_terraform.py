@@ -10,6 +10,8 @@ from ..presets.terraform_support import start as start
 from ..presets.terraform_support import store as store
 from .support import DENIED, assert_fails, held, install_starter_policy
 
+pytestmark = pytest.mark.matrix
+
 NO_SAVES = {"scope": "states/*", "actions": ["save"], "deny": True}
 
 
@@ -21,7 +23,6 @@ def test_a_forbidden_apply_creates_nothing(start, checkout, tenant):
     assert not (checkout("first") / "pid").exists()
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "command",
     [
@@ -39,7 +40,6 @@ def test_a_rule_holds_every_command_that_saves(start, tenant, store, command):
     assert store.states == before
 
 
-@pytest.mark.matrix
 def test_the_starter_policy_holds_only_the_deletion_of_a_state(start, tenant, tmp_path):
     install_starter_policy(tenant, "terraform", tmp_path)
     succeeded(start("first", APPLY, env={"TF_HTTP_LOCK_METHOD": "POST", "TF_HTTP_UNLOCK_METHOD": "DELETE"}))

@@ -31,11 +31,9 @@ def site(request):
     return GitSite(request)
 
 
-@pytest.mark.matrix_except("update-lost-response")
+@pytest.mark.matrix
 @cases(
     dict.fromkeys(PUSHES, AMBIGUOUS) | dict.fromkeys(["update", "retried"], AMBIGUOUS | NO_EFFECT),
-    "update-lost-response",
-    "retried-unavailable",
 )
 def test_a_push_is_never_worse_and_does_not_hold_back_the_next(site, write, fault):
     site.configure(NEVER_SETTLES)
@@ -73,7 +71,7 @@ def test_an_abandoned_push_is_sent_again_after_another_run_has_undone_it(site):
     assert site.history("new")[0] == "mine"
 
 
-@pytest.mark.matrix_except("every-request")
+@pytest.mark.matrix
 @pytest.mark.parametrize("refused", ["every-request", "push", "fetch"])
 def test_a_wrong_token_at_the_gateway_leaves_the_stored_password(site, refused):
     stored = f"https://{OWNER}:own-password@{HOST}\n"

@@ -90,6 +90,7 @@ def test_a_push_with_broken_compression_is_not_sent(site):
     assert site.writes_sent() == 0
 
 
+@pytest.mark.matrix
 def test_a_signed_push_has_the_resources_of_its_refs(site):
     site.inspect("config", "receive.certNonceSeed", "seed")
     site.inspect("config", "receive.advertisePushOptions", "true")
@@ -107,7 +108,7 @@ def test_a_cookie_file_does_not_stop_git(site):
     assert not any("cookie" in request.headers for request in site.injector.requests)
 
 
-@pytest.mark.matrix_except("alone")
+@pytest.mark.matrix
 @pytest.mark.parametrize("has_api", [False, True], ids=["alone", "beside-the-api"])
 def test_a_release_is_downloaded_without_the_gateways_credential(site, has_api):
     site.publish()

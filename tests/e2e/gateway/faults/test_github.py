@@ -18,6 +18,8 @@ from .faulty_site import NEVER_SETTLES, SETTLES_SOON, FaultySite, cases
 from .github_clients import CLIENTS, request
 from .injector import LOST_RESPONSE, NETWORK_FAULTS, Fault, error, matching
 
+pytestmark = pytest.mark.matrix
+
 
 def mutation(name, fields):
     return f"mutation {{ {name}(input: {{{fields}}}) {{ clientMutationId }} }}"
@@ -125,26 +127,22 @@ def for_each_client(faults, *writes):
     return {f"{client}-{write}": faults for client in CLIENTS for write in writes}
 
 
-@pytest.mark.matrix
 @cases(
     for_each_client(AMBIGUOUS, "edit")
     | for_each_client(AMBIGUOUS | {"query-timeout": GRAPHQL_TIMEOUT}, "close")
     | dict.fromkeys(["gh-label", "gh-file", "gh-branch"], AMBIGUOUS),
-    "gh-close-unavailable",
-    "gh-branch-lost-request",
 )
 def test_a_write_that_is_safe_to_retry_is_never_worse(site, write, fault):
     site.configure(SETTLES_SOON)
     site.compare_write(write, fault)
 
 
-@cases(for_each_client(LANDED, "create", "comment"), "pygithub-create-lost-response")
+@cases(for_each_client(LANDED, "create", "comment"))
 def test_a_create_that_landed_is_not_made_again(site, write, fault):
     direct, fenced = site.compare_write(write, fault)
     assert (direct.effects, fenced.effects) == (2, 1)
 
 
-@pytest.mark.matrix
 def test_a_create_that_may_have_landed_is_not_sent_again(site):
     # A direct retry would succeed here, but it is not safe: the client sees the same as in the test above.
     site.injector.inject(NETWORK_FAULTS["lost-request"], is_write)
@@ -153,14 +151,11 @@ def test_a_create_that_may_have_landed_is_not_sent_again(site):
     assert len(site.injector.received(is_write)) == 1
 
 
-@pytest.mark.matrix
 @cases(
     for_each_client(NO_EFFECT | {"renamed": Fault(False, moved)}, "create", "edit")
     # PyGithub takes a 307 for a success, also without the gateway.
     | dict.fromkeys(["pygithub-create", "pygithub-edit"], NO_EFFECT)
     | for_each_client({"rate-limit": GRAPHQL_LIMIT}, "close", "comment"),
-    "pygithub-create-rate-limit",
-    "gh-comment-rate-limit",
 )
 def test_an_error_without_an_effect_is_retried_and_holds_back_nothing(site, write, fault):
     site.configure(NEVER_SETTLES)
@@ -169,7 +164,6 @@ def test_an_error_without_an_effect_is_retried_and_holds_back_nothing(site, writ
     site.rival.run(f"gh api -X PATCH {ISSUE} -f body=next")
 
 
-@pytest.mark.matrix
 def test_a_write_follows_the_redirect_of_a_renamed_repository(site):
     site.configure(NEVER_SETTLES)
     location = {"Location": f"https://{HOST}/api/v3/repositories/41/issues"}
@@ -179,7 +173,6 @@ def test_a_write_follows_the_redirect_of_a_renamed_repository(site):
     assert len(site.github.widgets.issues) == 4 and "unknown" not in site.states()
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("first", "second"),
     [("gh issue close 1", "gh issue reopen 1"), (put_file("one"), put_file("two"))],
@@ -204,7 +197,6 @@ TOGGLES = {
 }
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("toggle", TOGGLES)
 def test_an_abandoned_update_is_sent_again_after_the_run_has_undone_it(site, toggle):
     do, undo = TOGGLES[toggle]
@@ -216,7 +208,6 @@ def test_an_abandoned_update_is_sent_again_after_the_run_has_undone_it(site, tog
     assert repr(site.github.widgets) == done
 
 
-@pytest.mark.matrix
 def test_an_abandoned_update_is_not_replayed_after_another_run_has_undone_it(site):
     site.abandon("gh issue close 1")
     site.rival.run("gh issue reopen 1")
@@ -225,7 +216,6 @@ def test_an_abandoned_update_is_not_replayed_after_another_run_has_undone_it(sit
     assert site.github.widgets.find(1).state == "closed"
 
 
-@pytest.mark.matrix
 def test_an_abandoned_create_is_replayed_even_after_other_writes(site):
     comment = "gh issue comment 1 --body once"
     site.abandon(comment)
@@ -233,7 +223,6 @@ def test_an_abandoned_create_is_replayed_even_after_other_writes(site):
     assert [each["body"] for each in site.github.widgets.comments] == ["old", "once", "other"]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["notes", "other"], ids=["same-file", "other-file"])
 def test_the_holder_of_a_branch_does_not_wait_for_a_run_that_waits_for_it(site, tenant, name):
     site.upstream = f"[limits]\nwait_ms = 600000\n{site.upstream}"
@@ -251,7 +240,6 @@ def test_the_holder_of_a_branch_does_not_wait_for_a_run_that_waits_for_it(site, 
     assert site.github.widgets.files["notes"] == b"theirs"
 
 
-@pytest.mark.matrix
 def test_posts_that_only_render_text_are_reads(site):
     site.injector.inject(error(200, {}), is_write, times=2)
     site.agent.run(f"gh api markdown -f text=a; gh api {REPOSITORY}/releases/generate-notes -f tag_name=v1")

@@ -131,7 +131,7 @@ def site(request):
     return Site(request)
 
 
-@pytest.mark.matrix_except("generated-name-lost-response")
+@pytest.mark.matrix
 @pytest.mark.parametrize(("command", "fault"), CASES)
 def test_a_fault_is_never_worse(request, command, fault):
     site = Site(request, "settle_ms = 1000\n" + ("timeout_ms = 3000" if FAULTS[fault].stalls else ""))
@@ -254,7 +254,7 @@ MISTAKES = {
 }
 
 
-@pytest.mark.matrix_except("field not declared in schema")
+@pytest.mark.matrix
 @pytest.mark.parametrize("message", MISTAKES)
 def test_a_mistake_with_status_500_does_not_hold_back_its_correction(site, message):
     direct = site.direct().attempt(MISTAKES[message])

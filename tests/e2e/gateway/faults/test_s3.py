@@ -2,14 +2,14 @@
 
 import pytest
 
-from harness.selection import in_ci
-
 from ..collisions.conftest import s3 as s3
 from ..collisions.s3_clients import boto3
 from ..collisions.s3_store import writes
 from ..presets.exec_support import operations
 from .comparison import compare, observe
 from .injector import NETWORK_FAULTS, error, matching
+
+pytestmark = pytest.mark.matrix
 
 
 def s3_error(status, code, headers=None, *, lands=False):
@@ -96,16 +96,12 @@ def run_both_ways(s3, case):
 
 @pytest.mark.parametrize(
     "case",
-    in_ci(
-        cases(COMMANDS, AMBIGUOUS) + cases(["copy", "complete"], ["200-InternalError"]),
-        "complete lost-response",
-    ),
+    cases(COMMANDS, AMBIGUOUS) + cases(["copy", "complete"], ["200-InternalError"]),
 )
 def test_a_write_of_unknown_outcome_does_no_worse_under_exec(s3, case):
     run_both_ways(s3, case)
 
 
-@pytest.mark.matrix_except("put RequestTimeout")
 @pytest.mark.parametrize(
     "case",
     cases(["put"], WITHOUT_EFFECT)
@@ -123,8 +119,7 @@ def test_an_error_without_effect_holds_back_neither_its_retry_nor_the_next_write
     rival.put("fenced", b"next")
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("name", in_ci(["lost-request", "lost-response", "InternalError"], "lost-response"))
+@pytest.mark.parametrize("name", ["lost-request", "lost-response", "InternalError"])
 def test_the_bucket_creation_before_an_upload_does_no_worse_under_exec(s3, name):
     def run(shell, key):
         shell.save("local", b"ours")
@@ -135,7 +130,6 @@ def test_the_bucket_creation_before_an_upload_does_no_worse_under_exec(s3, name)
     compare(run(s3.direct(), "direct"), run(s3.under_exec(), "fenced"))
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("case", cases(["put", "complete"], ["lost-response", "InternalError"]))
 def test_the_next_write_does_not_wait_once_no_copy_can_still_land(s3, case):
     s3.options += "\nsettle_ms = 3600000"
@@ -143,7 +137,6 @@ def test_the_next_write_does_not_wait_once_no_copy_can_still_land(s3, case):
     s3.rival_run().put("fenced", b"next")
 
 
-@pytest.mark.matrix
 def test_a_wrong_key_at_the_gateway_is_reported_as_the_gateways(s3):
     s3.key_id = "AKIDUNKNOWN"
     finished = s3.under_exec().attempt(boto3('s3.put_object(Bucket="BUCKET", Key="a")'))

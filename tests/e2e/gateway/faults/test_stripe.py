@@ -108,11 +108,9 @@ def site(request, localstripe):
     return StripeSite(request, localstripe)
 
 
-@pytest.mark.matrix_except("node-charge-retryable-400")
+@pytest.mark.matrix
 @cases(
     {f"{library}-{write}": FAULTS for library in ("python", "node") for write in WRITES},
-    "python-charge-lost-response",
-    "node-charge-retryable-400",
 )
 def test_a_write_is_never_worse_and_does_not_hold_back_the_next(site, write, fault):
     library, name = write.split("-")
@@ -152,6 +150,7 @@ def test_requests_without_a_key_get_one_each_and_keep_it_in_a_resend(site):
     assert len(site.stripe.items("charges")) == 2
 
 
+@pytest.mark.matrix
 def test_each_connected_account_has_its_own_keys(site):
     for account in ("acct_1", "acct_2", "acct_1"):
         site.agent.run(curl_charge("Idempotency-Key: order-42", f"Stripe-Account: {account}"))

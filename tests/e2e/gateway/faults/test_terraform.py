@@ -4,8 +4,6 @@ import shutil
 
 import pytest
 
-from harness.selection import in_ci
-
 from ..presets.terraform_support import APPLY, ENV, PASSWORD, store_config, succeeded
 from ..presets.terraform_support import checkout as checkout
 from ..presets.terraform_support import initialized as initialized
@@ -14,6 +12,8 @@ from ..presets.terraform_support import store as store
 from ..real.support import program, run_client
 from .comparison import compare, observe
 from .injector import LOST_RESPONSE, NETWORK_FAULTS, error, matching
+
+pytestmark = pytest.mark.matrix
 
 FAULTS = NETWORK_FAULTS | {
     **{str(status): error(status) for status in (400, 401, 403, 409, 500, 502, 503)},
@@ -67,28 +67,22 @@ def apply_both_ways(injector, checkout, initialized, start):
     return apply
 
 
-@pytest.mark.matrix_except("timeout-*")
-@pytest.mark.parametrize("fault", in_ci(FAULTS, "lost-request", "timeout-after-landing"))
+@pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_in_a_save_is_never_worse(apply_both_ways, fault):
     fenced = apply_both_ways(FAULTS[fault], "POST")
     assert fenced.succeeded == (fault not in ("400", "401", "403", "409")), fenced.output
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize(
-    "fault", in_ci(["lost-response", "timeout-before-landing", "429", "503"], "lost-response")
-)
+@pytest.mark.parametrize("fault", ["lost-response", "timeout-before-landing", "429", "503"])
 def test_a_fault_in_a_read_is_never_worse(apply_both_ways, fault):
     assert apply_both_ways(FAULTS[fault], "GET").succeeded
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("fault", ["lost-response", "429", "500", "503"])
 def test_a_save_that_succeeds_on_its_last_retry_is_never_worse(apply_both_ways, fault):
     assert apply_both_ways(FAULTS[fault], "POST", times=2).succeeded
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("fault", ["lost-response", "504-after-landing", "429"])
 def test_the_next_apply_does_not_wait_after_a_save_whose_outcome_is_known(injector, start, fault):
     injection = injector.inject(FAULTS[fault])
@@ -97,7 +91,6 @@ def test_the_next_apply_does_not_wait_after_a_save_whose_outcome_is_known(inject
     assert "1 added, 0 changed, 1 destroyed" in succeeded(start("second", APPLY))
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("settle_ms", [3000])
 def test_the_next_apply_succeeds_once_a_save_with_status_503_has_settled(injector, start):
     # The protocol defines no errors, and a proxy can send this one after it has forwarded the request.
@@ -107,7 +100,7 @@ def test_the_next_apply_succeeds_once_a_save_with_status_503_has_settled(injecto
     assert "1 added, 0 changed, 1 destroyed" in succeeded(start("second", APPLY))
 
 
-@pytest.mark.parametrize("method", in_ci(["LOCK", "POST", "UNLOCK"], "LOCK"))
+@pytest.mark.parametrize("method", ["LOCK", "POST", "UNLOCK"])
 def test_an_apply_survives_a_lost_response_of_the_gateway(make_injector, gateway, injector, start, method):
     link = make_injector(gateway.url)
     injection = link.inject(LOST_RESPONSE, matching(method))

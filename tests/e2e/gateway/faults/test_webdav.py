@@ -5,8 +5,6 @@ from contextlib import closing
 
 import pytest
 
-from harness.selection import in_ci
-
 from ..collisions.parties import Parties
 from ..presets.exec_support import CURL, output
 from ..real.support import program, recipe, run_client
@@ -55,8 +53,8 @@ def parties(request, injector, obscured_password):
     return Parties(request, config, {"webdav.password": PASSWORD}, settings | account, settings)
 
 
-@pytest.mark.matrix_except("MKCOL*")
-@pytest.mark.parametrize("case", in_ci(CASES, "PUT 423", "MKCOL lost-response", "DELETE lost-request"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("case", CASES)
 def test_rclone_does_no_worse_under_exec(server, injector, parties, tenant, case):
     method, name = case.split()
     (line, expected), fault = COMMANDS[method], FAULTS[name]
@@ -74,6 +72,7 @@ def test_rclone_does_no_worse_under_exec(server, injector, parties, tenant, case
     compare(run("direct", parties.direct("direct"), injector.url), run("exec", parties.fenced("exec"), SITE))
 
 
+@pytest.mark.matrix
 def test_a_lock_whose_response_is_lost_is_not_requested_again(injector, parties, tenant):
     shared = '<lockinfo xmlns="DAV:"><lockscope><shared/></lockscope><locktype><write/></locktype></lockinfo>'
 

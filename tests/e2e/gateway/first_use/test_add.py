@@ -46,6 +46,7 @@ def test_the_state_directory_can_be_anywhere_but_in_the_repository(project, api)
     assert project.secret_file("stripe").is_relative_to(state)
 
 
+@pytest.mark.matrix_except("*ufeff*")
 @pytest.mark.parametrize("form", ["{}\n", "{}\r\n", "\ufeff{}\r\n", " {} \t\n\n", "{}\u00a0"], ids=ascii)
 def test_white_space_and_a_bom_are_not_part_of_the_secret(project, api, form):
     project.add(f"stripe {api.url}", form.format(SECRET))
@@ -60,6 +61,7 @@ def test_an_unusable_secret_is_not_sent(project, api, secret):
     assert api.requests == []
 
 
+@pytest.mark.matrix_except("CRLF")
 @pytest.mark.parametrize("case", CONFIGURATIONS)
 def test_an_existing_file_keeps_its_bytes_and_line_ends(project, api, case):
     project.config.write_bytes(before := CONFIGURATIONS[case].encode())
@@ -81,6 +83,7 @@ def test_the_preset_and_the_url_may_have_any_case(project, api):
     assert project.upstreams["github"]["url"] == f"http://localhost:{api.port}"
 
 
+@pytest.mark.matrix
 def test_a_second_upstream_needs_its_own_name_and_host(project, api):
     other = project.api()
     project.add(f"stripe {api.url}")
@@ -101,6 +104,7 @@ def test_the_output_of_init_can_be_appended(project):
     assert "is valid" in project.run("ringfence gateway check --offline")
 
 
+@pytest.mark.matrix_except("git https://me*")
 @pytest.mark.parametrize(
     ("arguments", "advice"),
     [

@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+pytestmark = pytest.mark.matrix
+
 API_TERM = re.compile(
     r"\w_ms\b|`(field|lease|conflicts|detail|after|run|limit)`|^field:|write_set\[|next_cursor|GET /"
     r"|Idempotency-Key|If-Match|Authorization|Last-Event-ID|Ringfence-Revision",
@@ -49,7 +51,6 @@ def test_an_error_advises_in_terms_of_the_command_line(holder, command):
     assert not API_TERM.search(finished.stderr), finished.stderr
 
 
-@pytest.mark.matrix_except("*-one")
 @pytest.mark.parametrize(
     ("options", "branch"),
     [

@@ -18,6 +18,7 @@ def stopped(shared_user):
     return shared_user
 
 
+@pytest.mark.matrix
 def test_ten_racing_commands_start_one_cluster(stopped):
     commands = [stopped.start(f"ringfence exec -- cat {stopped.data}/up.pid") for _ in range(10)]
     [seen] = {succeeded(finish(command, 60)) for command in commands}
@@ -108,6 +109,7 @@ def test_two_users_share_no_port(shared_user, user):
     assert not set(shared_user.urls) & set(user.urls)
 
 
+@pytest.mark.matrix
 def test_a_start_keeps_its_port_and_does_not_write_the_configuration(stopped, cleanup):
     stopped.run("ringfence health; ringfence down")
     file = stopped.config

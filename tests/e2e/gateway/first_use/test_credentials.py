@@ -28,16 +28,19 @@ def assert_only_this_secret_passes(project, arguments, secret=SECRET):
     assert (checked.returncode, checked.stdout) == (1, "") and REJECTED in checked.stderr
 
 
+@pytest.mark.matrix_except("github")
 @pytest.mark.parametrize("preset", ["github", "stripe", "kubernetes"])
 def test_a_bearer_token(project, api, preset):
     assert_only_this_secret_passes(project, f"{preset} {api.url}")
 
 
+@pytest.mark.matrix
 def test_terraform(project, api):
     api.default = lambda request: Reply(200 if request.headers["authorization"] == basic(SECRET) else 401)
     assert_only_this_secret_passes(project, f"terraform {api.url}/states --username {OWNER}")
 
 
+@pytest.mark.matrix
 def test_git(project, git_server):
     git_server.create("checked")
     owner = f"{git_server.url.replace('//', f'//{OWNER}@')}/{OWNER}"
@@ -75,6 +78,7 @@ def test_kube_apiserver(project, tmp_path):
         assert_only_this_secret_passes(project, f"{arguments} --upstream-ca-file {server.ca_file}", TOKEN)
 
 
+@pytest.mark.matrix
 def test_only_a_response_of_the_api_confirms_a_secret(project, api):
     other = project.api()
     for reply, cause in [

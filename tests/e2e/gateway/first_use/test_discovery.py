@@ -27,6 +27,7 @@ INITIALIZE = (
 )
 
 
+@pytest.mark.matrix_except("exec -- true", "run list")
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_command_works_in_a_subdirectory(running, command):
     running.run(f"cd src/deep; ringfence {command}")
@@ -96,6 +97,7 @@ def test_a_command_with_a_clean_environment_gets_no_discovered_token(running):
     running.run("ringfence exec -- ringfence lease list")
 
 
+@pytest.mark.matrix_except("option")
 @pytest.mark.parametrize(
     "command",
     [
@@ -112,6 +114,7 @@ def test_a_command_gets_no_token_from_a_directory_that_it_names(running, command
     assert refused.returncode == 2 and "only its run's credential" in refused.stderr, refused.stderr
 
 
+@pytest.mark.matrix
 def test_a_command_can_use_a_cluster_that_it_has_created(running, tmp_path):
     up = f"ringfence up --nodes 1 --port 0 --dir {tmp_path}/own >{tmp_path}/up.log"
     use = f"unset RINGFENCE_TOKEN RINGFENCE_URL; ringfence --cluster-dir {tmp_path}/own approval list"

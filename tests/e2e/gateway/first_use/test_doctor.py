@@ -1,5 +1,7 @@
 """`doctor` checks the gateway and its upstreams' tokens."""
 
+import pytest
+
 from harness import reserve_port
 
 
@@ -24,6 +26,7 @@ def test_an_unreachable_gateway_fails(shared_user):
     assert url in line
 
 
+@pytest.mark.matrix
 def test_a_cluster_without_a_gateway_gets_no_warning_about_one(project):
     project.up()
     assert not findings(project, "warn", 0)

@@ -41,6 +41,7 @@ def test_other_tests_do_not_find_the_set_up_of_the_developer(shared_user, binari
     binaries.cli("run", "list", env=env | {"XDG_STATE_HOME": ""})
 
 
+@pytest.mark.matrix
 def test_a_second_host_is_served_at_once_and_can_be_removed(user, tmp_path, cleanup):
     user.run(f"{GIT} fetch")
     server = cleanup.enter_context(closing(HttpBackend(tmp_path)))
@@ -75,6 +76,7 @@ def test_removing_an_unknown_upstream_names_the_known_ones(shared_user):
     assert shared_user.config.read_text() == before
 
 
+@pytest.mark.matrix
 def test_a_local_set_up_takes_precedence_also_in_its_worktrees(user, git_server):
     user.run("ringfence down; git worktree add -q ~/sibling")
     local = Project(**vars(user))

@@ -60,6 +60,7 @@ def test_a_running_gateway_uses_the_identity_that_was_added(newcomer, plugin, ap
     assert EARLIER_RELEASE not in newcomer.attempt("ringfence doctor").stdout
 
 
+@pytest.mark.matrix
 def test_other_variables_are_not_stored_and_come_from_the_gateway(newcomer, plugin, arguments):
     names = ("OPENAI_API_KEY", "AZURE_API_KEY", "SSH_AUTH_SOCK", "VAULT_TOKEN")
     added = newcomer.with_env(**dict.fromkeys(names, "canary-first-login")).add(arguments)
@@ -112,6 +113,7 @@ def test_a_confined_command_cannot_edit_a_file_that_a_variable_names(newcomer, a
     newcomer.only_unconfined("echo >>aws.ini")
 
 
+@pytest.mark.matrix
 def test_doctor_warns_of_a_program_that_an_earlier_release_has_stored(newcomer, plugin, api, arguments):
     newcomer.add(f"{arguments} --global")
     auth = newcomer.upstreams["cloud"]["auth"]
@@ -126,6 +128,7 @@ def test_doctor_warns_of_a_program_that_an_earlier_release_has_stored(newcomer, 
     assert EARLIER_RELEASE not in newcomer.run("ringfence doctor")
 
 
+@pytest.mark.matrix
 def test_a_replaced_program_keeps_the_variable_that_selects_its_identity(newcomer, plugin, arguments):
     def role():
         newcomer.run("VAULT_ROLE=owner ringfence gateway check")

@@ -46,6 +46,7 @@ def encoded(file):
     return base64.b64encode(file.read_bytes()).decode()
 
 
+@pytest.mark.matrix
 def test_kubectl_writes_with_the_token_of_a_plugin(project, apiserver):
     ca = {"certificate-authority-data": encoded(apiserver.ca_file)}
     write_kubeconfig(project, apiserver.base_url, {"exec": EXEC}, ca)
@@ -65,6 +66,7 @@ def test_kubectl_writes_with_the_token_of_a_plugin(project, apiserver):
     assert apiserver.get("/api/v1/namespaces/from-plugin").is_success
 
 
+@pytest.mark.matrix
 def test_a_plugin_gets_its_arguments_and_the_profile_with_which_it_was_added(project, api):
     settings = {"args": ["two words"], "env": [{"name": "ROLE", "value": "a"}], "provideClusterInfo": True}
     write_kubeconfig(project, api.url, {"exec": EXEC | settings | {"command": "plugin"}})
@@ -111,6 +113,7 @@ def test_a_context_is_not_used_for_another_url(project, api):
     assert api.requests == []
 
 
+@pytest.mark.matrix
 def test_an_unusable_context_is_rejected_with_the_cause(project, api):
     for user, cluster, cause in [
         ({}, {}, "has no credential"),

@@ -66,7 +66,8 @@ def site(request, project, api, tmp_path):
     return Site(project, api, Plugin(tmp_path / "plugin", request.param))
 
 
-@pytest.mark.parametrize("case", in_ci(FILES, "unrelated-file", "other-reader"))
+@pytest.mark.matrix_except("kubernetes-unrelated-file")
+@pytest.mark.parametrize("case", FILES)
 def test_a_file_keeps_selecting_the_identity_after_its_directory_is_removed(site, project, api, case):
     added = site.add(*FILES[case])
     assert added.returncode == 0, added.stderr
@@ -114,6 +115,7 @@ def test_a_program_that_fails_only_here_gets_a_warning(site):
     assert added.returncode == 0 and re.search("warning: .*sign in.*identity", added.stderr)
 
 
+@pytest.mark.matrix
 def test_files_that_do_not_depend_on_the_directory_are_not_copied(site, project, api):
     added = site.add(f"{WRITE}.env; {WRITE}~/.account", ". ~/.account; [ -e ~/.once ] || : >~/.once")
     assert added.returncode == 0 and "warning" not in added.stderr and not site.copies()

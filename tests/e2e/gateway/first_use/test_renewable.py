@@ -33,6 +33,7 @@ def arguments(plugin, api, config):
     return CONTEXT
 
 
+@pytest.mark.matrix_except("kubernetes")
 def test_the_command_is_stored_as_a_secret_and_its_output_is_not_stored(project, plugin, arguments):
     assert "warning" not in project.add(arguments, "").stderr
     trials = len(plugin.pids)
@@ -50,6 +51,7 @@ def test_the_command_is_stored_as_a_secret_and_its_output_is_not_stored(project,
     assert not [file for file, text in project.files().items() if b"canary" in text and file.name != "config"]
 
 
+@pytest.mark.matrix_except("aws-named")
 @pytest.mark.parametrize("own", [[], ["AWS_PROFILE=agents"]], ids=["default", "named"])
 def test_the_identity_does_not_depend_on_a_later_shell(project, plugin, arguments, own):
     project.run(f"{' '.join(own)} ringfence gateway add {arguments}")
@@ -105,6 +107,7 @@ def test_an_expiry_is_read_in_each_usual_format(project, plugin, arguments):
             assert verdict in project.attempt("ringfence gateway check 2>&1").stdout, layout
 
 
+@pytest.mark.matrix_except("aws")
 def test_unusable_output_is_explained_and_not_quoted(project, plugin, arguments, api):
     for expiry, cause in [(-60, "already expired"), ("tomorrow", "RFC 3339")]:
         plugin.offer(0, expiry)
@@ -138,6 +141,7 @@ def test_a_kubernetes_plugin_gets_its_variables_and_its_cluster(project, plugin,
     )
 
 
+@pytest.mark.matrix
 def test_wrong_options_are_named(project, api):
     for arguments, cause in [
         (f"s3 {api.url} --credential-process ''", "empty"),
@@ -151,6 +155,7 @@ def test_wrong_options_are_named(project, api):
         assert cause in project.fail_to_add(arguments, code=2)
 
 
+@pytest.mark.matrix
 def test_a_context_that_cannot_be_followed_is_rejected(project, api, config):
     for user, cluster, cause in [
         ({}, {}, "no credential"),

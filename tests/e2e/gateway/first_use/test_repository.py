@@ -39,6 +39,7 @@ def test_the_commands_of_the_readme(newcomer, git_server):
     newcomer.assert_protected()
 
 
+@pytest.mark.matrix
 def test_a_force_push_is_rejected_and_other_pushes_pass(running):
     assert_main_is_protected(running)
 
@@ -72,10 +73,12 @@ def test_a_confined_command_cannot_read_the_secret(running):
     assert "could read the secret" in running.refused("--confine --read ~/.local")
 
 
+@pytest.mark.matrix
 def test_a_confined_command_can_push(running):
     running.run("ringfence exec --confine -- git push origin main:agent/confined")
 
 
+@pytest.mark.matrix
 def test_an_upstream_added_while_up_runs_is_served_at_once_with_its_rules(running):
     api, before = running.api(), running.json("policy show")["rules"]
     running.run(f"cd src; echo {SECRET} | ringfence gateway add stripe {api.url}")
@@ -84,6 +87,7 @@ def test_an_upstream_added_while_up_runs_is_served_at_once_with_its_rules(runnin
     assert rules[: len(before)] == before and "stripe/" in json.dumps(rules[len(before) :])
 
 
+@pytest.mark.matrix
 def test_edits_of_the_policy_survive_a_restart_from_a_subdirectory(project, api):
     project.add(f"stripe {api.url}")
     up = project.up()
@@ -112,6 +116,7 @@ def test_up_does_not_run_a_configuration_from_another_directory(project, api):
     assert "no gateway" in project.attempt("cd ../clone; ringfence exec -- true").stderr
 
 
+@pytest.mark.matrix
 def test_a_moved_configuration_keeps_its_starter_policy(project, api):
     project.add(f"stripe {api.url}")
     project.config.write_text(on_free_port(project.config.read_text()))

@@ -7,7 +7,8 @@ import pytest
 
 from gateway.confine.account import CURL
 from harness import wait_until
-from harness.selection import first_in_ci
+
+pytestmark = pytest.mark.matrix
 
 
 def assert_stops_quietly(process, number=signal.SIGTERM, files=()):
@@ -20,9 +21,7 @@ def assert_stops_quietly(process, number=signal.SIGTERM, files=()):
     assert not re.search(r"ERROR|WARN|error:|warning:", added), added
 
 
-@pytest.mark.parametrize(
-    ("nodes", "number"), first_in_ci((3, signal.SIGINT), (3, signal.SIGTERM), (1, signal.SIGINT))
-)
+@pytest.mark.parametrize(("nodes", "number"), [(3, signal.SIGINT), (3, signal.SIGTERM), (1, signal.SIGINT)])
 def test_up(project, api, nodes, number):
     project.add(f"stripe {api.url}")
     up = project.up(f"--nodes {nodes}")
@@ -32,7 +31,7 @@ def test_up(project, api, nodes, number):
     assert_stops_quietly(up, number, files)
 
 
-@pytest.mark.parametrize("role", first_in_ci("follower", "leader"))
+@pytest.mark.parametrize("role", ["follower", "leader"])
 def test_a_node(make_cluster, role):
     cluster = make_cluster()
     cluster.run().acquire("a/b")

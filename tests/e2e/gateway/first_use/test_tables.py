@@ -3,8 +3,12 @@
 import re
 import time
 
+import pytest
+
 from gateway.collisions.runner import succeeded
 from leases.holders.fixtures import cluster, tenant
+
+pytestmark = pytest.mark.matrix
 
 __all__ = ["cluster", "tenant"]
 

@@ -18,6 +18,7 @@ def test_a_pending_write_offers_an_allowance_for_its_own_run_and_area(under, ten
     assert [result(writer.put(f"team/{name}")) for name in "abcd"] == [200, 200, 200, PENDING]
 
 
+@pytest.mark.matrix
 def test_an_allowance_that_is_too_small_reports_the_waiting_write_and_has_its_action(under):
     writer = under({**PER_RUN, "actions": ["delete"]}, PER_RUN)
     approval = writer.approval(writer.delete_batch(*"abc"))["id"]

@@ -26,6 +26,7 @@ def test_the_cli_names_the_run_and_escapes_both_sides(under, store):
     assert not set(text) & set("\x1b\u202e\x07\x9b\u2028")
 
 
+@pytest.mark.matrix
 def test_an_incomplete_diff_has_a_notice_and_can_be_approved(under, store):
     store["team/a"] = b"".join(b"line %d\n" % number for number in range(3000))
     writer, body = under(HELD), b'"new"\n' * 5000

@@ -7,7 +7,6 @@ import tomllib
 import pytest
 
 from approvals.rules.tenant import Run
-from harness.selection import in_ci
 
 from ..http_support import BEARER, SECRET, aws_auth, result
 from ..transparent.support import FILES, NOT_ALLOWED, SETTLES, route, upstream_table
@@ -135,6 +134,7 @@ def target(plan):
     return plan and (plan["resource"].removeprefix("api/"), plan.get("action", "read"))
 
 
+@pytest.mark.matrix_except("git")
 @pytest.mark.parametrize("preset", NAMES)
 def test_init_prints_a_short_stanza_that_passes_check(init, check, preset):
     printed = init("--preset", preset, "--upstream-url", URL)
@@ -145,6 +145,7 @@ def test_init_prints_a_short_stanza_that_passes_check(init, check, preset):
     assert "is valid" in checked.stdout and checked.stderr == ""
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("preset", NAMES)
 def test_init_needs_only_the_preset(init, check, preset):
     assert check(init("--preset", preset).stdout).stderr == ""
@@ -160,7 +161,8 @@ def test_check_names_a_missing_secret_file(init, binaries, tmp_path):
     assert rejected.returncode != 0 and secret_file in rejected.stderr
 
 
-@pytest.mark.parametrize("preset", in_ci(NAMES, "kubernetes"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("preset", NAMES)
 def test_the_printed_routes_behave_as_the_preset_does(init, check, explain, preset):
     options = ("--preset", preset, "--name", "api", "--upstream-url", URL)
     short, full = init(*options).stdout, init(*options, "--routes").stdout
@@ -170,6 +172,7 @@ def test_the_printed_routes_behave_as_the_preset_does(init, check, explain, pres
     assert [explain(full, *request) for request, _ in REQUESTS[preset]] == plans
 
 
+@pytest.mark.matrix
 def test_a_printed_route_can_be_edited_or_removed(init, explain):
     full = init("--preset", "s3", "--name", "api", "--upstream-url", URL, "--routes").stdout
     edited = full.replace('action = "put"', 'action = "publish"')
@@ -224,6 +227,7 @@ ERRORS = {
 }
 
 
+@pytest.mark.matrix_except("action")
 @pytest.mark.parametrize(("config", "words"), ERRORS.values(), ids=ERRORS)
 def test_a_contradictory_setting_is_an_error(check, config, words):
     rejected = check(config, check=False)
@@ -270,7 +274,7 @@ def test_own_routes_extend_and_override_a_preset(init, explain):
     assert target(explain(config, "GET", "/reports/a")) == ("reports/a", "read")
 
 
-@pytest.mark.matrix_except("default first")
+@pytest.mark.matrix
 @pytest.mark.parametrize("order", [1, -1], ids=["default first", "default last"])
 def test_when_selects_a_route_by_its_query(explain, order):
     routes = [
@@ -324,6 +328,7 @@ def test_access_changes_what_a_read_needs(make_gateway, tenant, upstream):
     assert (len(upstream.requests), tenant.auditor.items("/v1/operations")) == (3, [])
 
 
+@pytest.mark.matrix
 def test_hosts_default_to_the_upstream_s_address(make_gateway, tenant, upstream):
     # The gateway is sent no request for the two upstreams that are not on loopback.
     tables = {

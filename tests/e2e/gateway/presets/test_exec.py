@@ -105,6 +105,7 @@ def test_any_program_name_gives_a_run_name(launch, tenant, tmp_path, program):
     assert run["name"].startswith("d")
 
 
+@pytest.mark.matrix
 def test_a_scope_is_leased_while_the_command_runs(session, gateway, tenant):
     command = session(gateway, "--scope", "ops/files/**", "--ttl", "3s")
 
@@ -123,6 +124,7 @@ def test_a_scope_is_leased_while_the_command_runs(session, gateway, tenant):
     assert (command.finish(), holders()) == (0, [])
 
 
+@pytest.mark.matrix
 def test_a_scope_needs_no_gateway(session, tenant):
     command = session(None, "--scope", "ops/files/a")
     assert "RINGFENCE_FENCE" in command.env
@@ -152,6 +154,7 @@ def test_commands_with_one_run_credential_are_one_writer(launch, gateway, tenant
     assert {each["id"] == run.id: usage(each) for each in runs(tenant)} == {True: "active", False: "idle"}
 
 
+@pytest.mark.matrix
 def test_a_nested_exec_joins_the_outer_run(session, gateway, tenant, binaries):
     outer = session(gateway, "--allow", "ops/files/a")
     assert outer.curl(FILE).status == 200
@@ -171,7 +174,7 @@ def test_the_command_can_use_the_cli_as_its_run(session, gateway, tenant, binari
     assert command.env["RINGFENCE_GATEWAY_URL"].rstrip("/") == gateway.url
 
 
-@pytest.mark.matrix_except("kill -9 $$-137")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "code"),
     [("exit 42", 42), ("exit 255", 255), ("kill -9 $$", 137)],
@@ -182,13 +185,14 @@ def test_the_exit_code_and_the_output_are_the_command_s(launch, gateway, tenant,
     assert [usage(run) for run in runs(tenant)] == ["idle"]
 
 
+@pytest.mark.matrix
 def test_arguments_and_standard_input_reach_the_command(launch, gateway, binaries):
     script = """echo input | "$0" exec -- sh -c 'cat; printf "[%s]" "$@"' sh --allow '' 'a b' -- '*'"""
     process = launch(gateway, ["sh", "-c", script, binaries.ringfence])
     assert output(process) == "input\n[--allow][][a b][--][*]"
 
 
-@pytest.mark.matrix_except("SIGTERM")
+@pytest.mark.matrix
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda each: each.name)
 def test_a_command_can_still_write_while_it_handles_a_signal(launch, gateway, tenant, upstream, number):
     script = """trap '"$@"; exit 7' INT TERM HUP; echo ready >&2; while :; do sleep 0.05; done"""
@@ -198,6 +202,7 @@ def test_a_command_can_still_write_while_it_handles_a_signal(launch, gateway, te
     assert [usage(run) for run in runs(tenant)] == ["idle"]
 
 
+@pytest.mark.matrix_except("SIGKILL-()")
 @pytest.mark.parametrize("options", [(), ("--scope", "ops/files/a")], ids=str)
 @pytest.mark.parametrize("end", ["exit", "SIGKILL"])
 def test_no_file_process_or_listener_outlives_exec(session, gateway, scratch, end, options):
@@ -213,6 +218,7 @@ def test_no_file_process_or_listener_outlives_exec(session, gateway, scratch, en
     assert command.run(*CURL, FILE).returncode == 7
 
 
+@pytest.mark.matrix
 def test_the_credential_of_an_overlapping_command_ends_with_it(session, gateway, tenant):
     _, command = (session(gateway, "--name", "busy") for _ in range(2))
     credential = Api(tenant.cluster.urls, command.env["RINGFENCE_TOKEN"])
@@ -221,6 +227,7 @@ def test_the_credential_of_an_overlapping_command_ends_with_it(session, gateway,
     assert result(gateway.request(credential, "GET", "/api/ops/files/a")) == (403, "forbidden")
 
 
+@pytest.mark.matrix
 def test_a_daemon_can_start_node_after_exec_has_ended(launch, gateway, cleanup, tmp_path):
     script = 'cd "$0"; (cat go; node -p 42 >part 2>&1; mv part printed) >/dev/null 2>&1 & echo "$WGETRC"'
     os.mkfifo(tmp_path / "go")
@@ -254,6 +261,7 @@ def test_a_missing_gateway_is_a_usage_error(launch, tenant):
     assert runs(tenant) == []
 
 
+@pytest.mark.matrix
 def test_an_unreachable_gateway_is_named(launch, tenant):
     address = f"127.0.0.1:{reserve_port()}"
     fails(launch(None, ["echo", "ran"], "--gateway", f"http://{address}"), 5, "gateway", address)
@@ -275,6 +283,7 @@ def test_the_option_overrides_the_gateway_variable(launch, gateway):
     assert "number" in output(launch(None, put(), "--gateway", f"{gateway.url}/", env=env))
 
 
+@pytest.mark.matrix
 def test_a_gateway_that_stops_is_reported_and_can_return(make_gateway, session, upstream):
     gateway = make_gateway(api_config(upstream.url), FILES)
     command = session(gateway)
@@ -286,6 +295,7 @@ def test_a_gateway_that_stops_is_reported_and_can_return(make_gateway, session, 
     assert (command.put(body="second").status, len(upstream.writes)) == (200, 2)
 
 
+@pytest.mark.matrix
 def test_a_command_that_cannot_start_is_named(launch, gateway, tenant, tmp_path):
     (script := tmp_path / "deploy.sh").write_text("#!/bin/sh\necho ran\n")
     fails(launch(gateway, ["no-such-program"]), 127, "no-such-program")
@@ -299,6 +309,7 @@ def test_a_run_credential_cannot_be_given_new_terms(launch, gateway, tenant, opt
     fails(launch(gateway, ["echo", "ran"], option, value, token=Run(tenant).api.token), 2, option, "run")
 
 
+@pytest.mark.matrix
 def test_bad_arguments_and_tokens_start_nothing(launch, gateway, tenant):
     fails(launch(gateway, []), 2, "COMMAND")
     fails(launch(gateway, ["echo", "ran"], "--allow", "ops//a"), 2, "ops//a")
@@ -342,6 +353,7 @@ def config_file(tmp_path, upstream):
     return tmp_path / "gateway.toml"
 
 
+@pytest.mark.matrix
 def test_exec_finds_the_gateway_of_a_local_cluster(local, config_file, upstream, tmp_path):
     up(local, "--gateway", config_file)
     directory = tmp_path / "project/ringfence-data"
@@ -429,6 +441,7 @@ def test_the_command_gets_no_credential_but_its_run_s(make_gateway, session, ten
         assert not [name for name, text in places.items() if any(form in text for form in forms)]
 
 
+@pytest.mark.matrix
 def test_after_a_freeze_the_next_write_fails_with_the_reason(session, gateway, tenant, upstream):
     command = session(gateway)
     assert command.put().status == 200
@@ -481,6 +494,7 @@ def test_a_denied_write_fails_with_the_reason(launch, gateway, tenant, upstream)
     assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
+@pytest.mark.matrix
 def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES | {"approve_within_ms": 1000})
     process = launch(gateway, put())
@@ -489,6 +503,7 @@ def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstre
     assert (upstream.writes, len(operations(tenant))) == ([], 1)
 
 
+@pytest.mark.matrix_except("revoke")
 @pytest.mark.parametrize("action", ["freeze", "revoke"])
 def test_a_freeze_or_a_revoke_ends_a_held_write(launch, gateway, tenant, upstream, action):
     tenant.set_rules(GATED_FILES)
@@ -531,7 +546,7 @@ def test_a_large_held_body_arrives_intact(session, gateway, tenant, upstream, ba
     wait_until("the copy is removed", lambda: all(each.stat().st_size < MIB for each in temporary.rglob("*")))
 
 
-@pytest.mark.matrix_except("before*")
+@pytest.mark.matrix
 @pytest.mark.parametrize("retry", ["before the approval", "after the approval"])
 def test_a_client_that_gives_up_and_retries_needs_one_approval(
     session, gateway, tenant, upstream, background, retry
@@ -563,7 +578,7 @@ def test_the_end_of_the_command_withdraws_its_request_for_approval(launch, gatew
     assert (tenant.approver.items("/v1/approvals", state="pending"), upstream.writes) == ([], [])
 
 
-@pytest.mark.matrix_except("()")
+@pytest.mark.matrix
 @pytest.mark.parametrize("options", [(), ("--scope", "ops/files/a")], ids=str)
 def test_a_run_waits_for_admission(launch, gateway, tenant, upstream, options):
     tenant.set_rules(ADMISSION)

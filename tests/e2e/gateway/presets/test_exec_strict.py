@@ -86,7 +86,7 @@ def test_the_history_has_each_outcome_and_no_query(work, gateway, upstream, cli,
         assert "hunter2" not in text
 
 
-@pytest.mark.matrix_except("402-True")
+@pytest.mark.matrix
 @pytest.mark.parametrize(("last_status", "warns"), [(402, True), (201, False)])
 def test_finishing_warns_if_a_write_stayed_rejected(work, gateway, upstream, last_status, warns):
     upstream.script(Reply(402), Reply(last_status))
@@ -107,6 +107,7 @@ def test_writes_stay_inside_the_write_set_and_reads_are_free(hold, gateway, upst
     assert [(write.method, write.path) for write in upstream.writes] == [("PUT", "/ops/files/a")]
 
 
+@pytest.mark.matrix
 def test_only_a_command_that_started_prevents_a_retry(work, launch, job):
     output(launch(None, ["./missing"], "--assignment", job), 127)
     assert output(work("echo ran; exit 1"), 1) == "ran\n"
@@ -144,6 +145,7 @@ def test_only_a_later_attempt_replaces_the_holder(hold, work):
     assert holder.process.wait() == 3
 
 
+@pytest.mark.matrix
 def test_a_canceled_job_stops_its_command_and_keeps_its_history_for_a_redo(hold, work, launch, cli):
     holder = hold("--ttl", "3s")
     cli("cancel", "restock")

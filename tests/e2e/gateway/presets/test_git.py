@@ -191,6 +191,7 @@ def shown_approval(tenant, operation):
     return tenant.cluster.cli("approval", "show", operation["approval"], token=tenant.approver.token).stdout
 
 
+@pytest.mark.matrix
 def test_the_server_requires_its_credential(seeded):
     url = f"{seeded.direct_url}/info/refs?service=git-upload-pack"
     for headers in ({}, {"Authorization": basic("wrong")}):
@@ -319,6 +320,7 @@ def test_a_push_that_a_hook_rejects_is_recorded_as_failed(compare, tenant):
     assert outcomes == [("main", "failed"), ("main", "succeeded"), ("topic", "succeeded")]
 
 
+@pytest.mark.matrix
 def test_a_run_limited_to_agent_branches_cannot_push_main(seeded, make_client):
     client, before = make_client("refs/heads/agent/**"), seeded.refs()
     client.clone()

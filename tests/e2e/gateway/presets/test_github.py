@@ -170,6 +170,7 @@ def compare(direct, fenced):
     return run
 
 
+@pytest.mark.matrix
 def test_the_mock_is_held_to_the_openapi_document():
     ref = Repository(1, "Acme/Widgets").ref("heads/main")
     route = ("GET", f"{REPO}/git/ref/{{ref}}")
@@ -214,10 +215,9 @@ def test_issues_are_created_edited_and_commented_on(compare, fenced, tenant, com
     )
 
 
-@pytest.mark.matrix_except("*public*")
+@pytest.mark.matrix
 @pytest.mark.parametrize("public_name", [True, False], ids=["links_to_the_public_name", "links_to_the_url"])
 @clients(
-    "gh",
     gh="gh api --paginate 'repos/Acme/Widgets/issues?per_page=2' --jq '.[].number'",
     pygithub='print(*(issue.number for issue in github.get_repo("Acme/Widgets").get_issues()), sep="\\n")',
 )
@@ -391,7 +391,7 @@ MUTATIONS = {
 }
 
 
-@pytest.mark.matrix_except("named_mutation")
+@pytest.mark.matrix
 @pytest.mark.parametrize("arguments", QUERIES.values(), ids=QUERIES)
 def test_a_graphql_query_is_a_read(compare, tenant, arguments):
     [line] = compare(gh(f"gh api graphql {arguments}"), "--allow", "github/_graphql/query")
@@ -410,6 +410,7 @@ def test_a_graphql_mutation_is_a_write(compare, fenced, tenant, arguments):
     assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "succeeded")]
 
 
+@pytest.mark.matrix
 def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
     command = gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true")
     [line] = compare(command, notice=r"ringfence: the outcome of POST \S+ is unknown: .*\n")
@@ -514,12 +515,8 @@ def test_a_stale_edit_is_rejected_until_the_issue_is_read_again(direct, fenced, 
     assert fenced.titles() == ["old, theirs, mine"]
 
 
-@pytest.mark.matrix_except("gh_by_id")
+@pytest.mark.matrix
 @clients(
-    "gh_read",
-    "gh_write",
-    "gh_by_id",
-    "gh_graphql",
     gh_read="gh api repos/Acme/Payroll/issues",
     gh_write="gh api repos/Acme/Payroll/issues -f title=raise",
     gh_by_id="gh api repositories/42/issues",

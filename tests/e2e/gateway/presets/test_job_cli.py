@@ -85,6 +85,7 @@ def test_only_redo_reopens_a_canceled_or_finished_job(cli, tenant):
     assert Run(tenant).api.acquire("orders/7")["state"] == "held"
 
 
+@pytest.mark.matrix
 def test_cancel_keeps_an_expired_job_from_being_assigned_again(cli):
     name = "ship a+b & c"
     cli("assign", name, "--scope", "orders/7", "--expires-in", "1s")

@@ -299,6 +299,7 @@ def test_create_in_protobuf_is_the_same_as_directly(compare, run, writes):
     ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("headers", "body"),
     [
@@ -327,6 +328,7 @@ def test_a_create_with_a_duplicate_member_is_rejected(gateway, tenant, namespace
     assert (response.headers["ringfence-error"], mode()) == ("duplicate_field", None)
 
 
+@pytest.mark.matrix
 def test_a_review_of_another_user_is_a_read(gateway, tenant, writes):
     review = {"spec": {"user": "reader", "resourceAttributes": {"verb": "get", "resource": "pods"}}}
     path = "/k8s/apis/authorization.k8s.io/v1/subjectaccessreviews"
@@ -433,6 +435,7 @@ def test_diff_dry_runs_and_reviews_are_reads(compare, tenant, writes, mode, name
     assert (mode(), writes("any")) == ("first", ["create k8s/NS/configmaps/settings"])
 
 
+@pytest.mark.matrix
 def test_watch_prints_each_event_while_it_is_open(start, run, namespace):
     succeeded(run("kubectl -n $NS apply -f first.yaml"))
     output = r"""-o 'jsonpath={.type} {.object.data.mode}{"\n"}' --output-watch-events"""
@@ -484,6 +487,7 @@ def test_another_run_uninstalls_a_release_once_it_has_accepted_its_objects(run, 
     assert mode() is None
 
 
+@pytest.mark.matrix
 def test_a_run_limited_to_a_namespace_has_discovery_and_works_there(compare, mode, namespace):
     for command in (
         "kubectl version",
@@ -561,6 +565,7 @@ def test_a_write_that_waits_too_long_names_the_holder(start_gateway, run, tenant
     assert mode() is None
 
 
+@pytest.mark.matrix
 def test_deleting_a_namespace_waits_for_a_lease_on_an_object_in_it(start, tenant, apiserver, namespace):
     other = holder(tenant, f"k8s/{namespace}/configmaps/settings")
     deletion = start("kubectl delete namespace $NS --wait=false")
@@ -608,6 +613,7 @@ def test_unsupported_requests_are_rejected_with_the_reason(run, command, reason)
     assert reason in detail and rejected.stdout == ""
 
 
+@pytest.mark.matrix_except("other body")
 @pytest.mark.parametrize(
     ("options", "is_write"),
     [(None, False), ({"gracePeriodSeconds": 0}, True)],
@@ -700,6 +706,7 @@ def test_a_relative_path_in_the_kubeconfig_still_starts_at_that_file(run, home, 
     assert succeeded(run('kubectl --kubeconfig "$KUBECONFIG" get --raw /version')) == "other cluster"
 
 
+@pytest.mark.matrix
 def test_a_current_context_for_another_cluster_stays_current(run, upstream, ca_file, home):
     upstream.default = Reply(200, b"other cluster")
     write_kubeconfig(home / ".kube/config", "lab", lab=(upstream.url, ca_file, "lab-token", "lab"))
@@ -736,19 +743,17 @@ def test_the_approver_sees_the_data_of_a_config_map(approve, mode):
     assert mode() == "first"
 
 
-@pytest.mark.matrix_except("first apply")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("exists", "command"),
     [
         (False, f"create secret generic database --from-literal=password={PASSWORD}"),
-        *first_in_ci(
-            (False, "apply -f secret.yaml"),
-            (False, "apply --server-side -f secret.yaml"),
-            (True, "apply -f secret.yaml"),
-            (True, "replace -f secret.yaml"),
-            (True, f"patch secret database -p '{json.dumps(MERGE_PATCH)}'"),
-            (True, f"patch secret database --type=json -p '{json.dumps(JSON_PATCH)}'"),
-        ),
+        (False, "apply -f secret.yaml"),
+        (False, "apply --server-side -f secret.yaml"),
+        (True, "apply -f secret.yaml"),
+        (True, "replace -f secret.yaml"),
+        (True, f"patch secret database -p '{json.dumps(MERGE_PATCH)}'"),
+        (True, f"patch secret database --type=json -p '{json.dumps(JSON_PATCH)}'"),
     ],
     ids=["create", "first apply", "server-side apply", "later apply", "replace", "patch", "JSON patch"],
 )
@@ -771,9 +776,10 @@ def test_the_data_of_a_secret_is_not_in_its_finished_operation(run, tenant):
         assert [value for value in (PASSWORD, ENCODED) if value in json.dumps(operation)] == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("is_aggregated", "field", "is_conflict"),
-    first_in_ci((True, "rules", False), (False, "rules", True), (True, "aggregationRule", True)),
+    [(True, "rules", False), (False, "rules", True), (True, "aggregationRule", True)],
 )
 def test_the_rules_of_a_cluster_role_are_compared_unless_they_are_aggregated(
     start_gateway, apiserver, tenant, is_aggregated, field, is_conflict

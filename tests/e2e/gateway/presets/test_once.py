@@ -9,7 +9,6 @@ import pytest
 
 from approvals.rules.tenant import GATED, RELEASE, Run
 from harness import wait_until
-from harness.selection import in_ci
 from harness.wait import holds_for
 
 from ..transparent.support import FILES
@@ -116,6 +115,7 @@ def test_any_exit_code_of_a_command_that_ran_is_a_failure(project, code):
     project.replay(code, "failed")
 
 
+@pytest.mark.matrix
 def test_a_replay_needs_no_lease(project, tenant):
     output(project.deploy())
     Run(tenant).api.acquire(RELEASE)
@@ -160,6 +160,7 @@ def test_a_file_that_changes_during_the_wait_for_the_lease_stops_the_command(pro
     assert output(process, 3) == "" and "plan" in process.stderr and project.starts == []
 
 
+@pytest.mark.matrix_except("arguments")
 @pytest.mark.parametrize("change", ["arguments", "content", "files"])
 def test_a_key_cannot_be_used_for_another_command(project, change):
     output(project.deploy("--file", "plan"))
@@ -200,6 +201,7 @@ def test_a_retry_in_another_directory_leaves_an_unfinished_command_alone(project
     assert "unknown" in second.stderr and "new key" not in second.stderr
 
 
+@pytest.mark.matrix
 def test_a_retry_with_other_content_learns_that_the_first_attempt_ran(project, retry):
     output(project.deploy("--file", "plan"))
     retry.write("plan", "rebuilt")
@@ -233,6 +235,7 @@ def test_an_invocation_whose_key_is_taken_over_advises_no_new_key(project, retry
     assert "new key" not in first.stderr
 
 
+@pytest.mark.matrix
 def test_an_unanswered_approval_does_not_spend_the_key(project, retry, tenant):
     tenant.set_rules(GATED | {"approve_within_ms": 1000})
     for _ in range(2):
@@ -273,6 +276,7 @@ def test_a_denied_command_never_runs(project, retry, tenant):
     assert project.starts == []
 
 
+@pytest.mark.matrix
 def test_a_canceled_command_never_runs(project, tenant):
     tenant.set_rules(GATED)
     process = project.deploy()
@@ -296,6 +300,7 @@ def test_an_interrupted_wait_for_approval_keeps_the_key_usable(project, tenant, 
     assert (output(process), len(project.starts)) == ("deployed\n", 1)
 
 
+@pytest.mark.matrix
 def test_a_held_lease_keeps_the_key_and_its_approval_usable(project, tenant):
     tenant.set_rules(GATED)
     holder = Run(tenant).api
@@ -333,7 +338,7 @@ def test_concurrent_invocations_of_one_run_run_the_command_once(project, launch,
     assert sorted(output(process).splitlines()) == ["deployed", "exited 0", *["exited 3"] * 3]
 
 
-@pytest.mark.matrix_except("0")
+@pytest.mark.matrix
 @pytest.mark.parametrize("leaver", [None, 0, 1])
 def test_invocations_that_wait_together_need_one_approval(project, tenant, leaver):
     tenant.set_rules(GATED)
@@ -355,6 +360,7 @@ def test_a_running_key_is_reported_and_left_alone(project):
     assert (output(process), project.operation["state"]) == ("deployed\n", "succeeded")
 
 
+@pytest.mark.matrix
 def test_a_command_can_outlast_its_ttl(project):
     process = project.begin("--ttl", "3s")
     holds_for("the operation is running", lambda: project.operation["state"] == "running", 4)
@@ -380,7 +386,7 @@ def kill_command(project, _tenant, _process):
     os.kill(project.starts[0], signal.SIGKILL)
 
 
-@pytest.mark.matrix_except("exec killed", "lease revoked")
+@pytest.mark.matrix_except("exec killed")
 @pytest.mark.parametrize(
     ("interrupt", "code"),
     [
@@ -427,7 +433,7 @@ def test_one_at_a_time_blocks_the_successor_until_the_outcome_is_resolved(projec
     assert output(successor) == "deployed\n" and "unknown" not in successor.stderr
 
 
-@pytest.mark.matrix_except("126")
+@pytest.mark.matrix
 @pytest.mark.parametrize("code", [127, 126])
 def test_a_command_that_cannot_start_keeps_its_key_and_its_approval(project, tenant, code):
     tenant.set_rules(GATED)
@@ -443,6 +449,7 @@ def test_a_command_that_cannot_start_keeps_its_key_and_its_approval(project, ten
     assert output(project.deploy()) == "deployed\n"
 
 
+@pytest.mark.matrix_except("no key")
 @pytest.mark.parametrize(
     ("options", "word"),
     [
@@ -461,6 +468,7 @@ def test_incomplete_options_claim_nothing(launch, tenant, options, word):
     assert operations(tenant) == [] and all(run["state"] == "ended" for run in runs(tenant))
 
 
+@pytest.mark.matrix
 def test_the_first_scope_and_its_first_action_name_the_operation(launch, tenant):
     scopes = ("--scope", "zone/b=rollout,deploy", "--scope", "release/a=build")
     assert output(launch(None, ["sh", "-c", 'echo "$RINGFENCE_LEASE"'], *scopes, "--once", "k")).strip()
@@ -468,6 +476,7 @@ def test_the_first_scope_and_its_first_action_name_the_operation(launch, tenant)
     assert (operation["resource"], operation["action"]) == ("zone/b", "rollout")
 
 
+@pytest.mark.matrix
 def test_an_approved_command_also_waits_for_the_admission_of_its_run(project, tenant):
     tenant.set_rules({"scope": "ringfence/runs/**", "actions": ["admit"], "approval": "per_operation"}, GATED)
     process = project.deploy()
@@ -490,12 +499,10 @@ def session(launch, tmp_path):
     return partial(Session, launch, tmp_path)
 
 
-@pytest.mark.matrix_except("ops/files/a:optimistic")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "scope",
-    in_ci(
-        ["ops/files/**", "ops/files/a", "ops/files/a:optimistic"], "ops/files/**", "ops/files/a:optimistic"
-    ),
+    ["ops/files/**", "ops/files/a", "ops/files/a:optimistic"],
 )
 def test_the_command_s_writes_do_not_wait_for_it_but_another_run_s_do(
     session, launch, gateway, tenant, upstream, scope
@@ -512,6 +519,7 @@ def test_the_command_s_writes_do_not_wait_for_it_but_another_run_s_do(
     assert [each["state"] for each in operations(tenant)] == ["succeeded"] * 4
 
 
+@pytest.mark.matrix
 def test_a_policy_applies_to_the_command_and_to_its_write_separately(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES | {"one_at_a_time": True})
     process = launch(gateway, put(), "--scope", "ops/files/a=deploy,put", "--once", "k")
@@ -523,6 +531,7 @@ def test_a_policy_applies_to_the_command_and_to_its_write_separately(launch, gat
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 def test_a_write_with_an_action_that_the_scope_omits_fails_at_once(session, gateway, upstream):
     command = session(gateway, "--scope", "ops/files/**=deploy", "--once", "k")
     result = command.run(*put(), "--max-time", 10)

@@ -19,7 +19,6 @@ from cryptography import x509
 
 from harness import wait_until
 from harness.gateway import Reply
-from harness.selection import first_in_ci, in_ci
 from harness.wait import holds_for
 from operating.maintenance.clock import DAY_S, Clock
 
@@ -105,7 +104,7 @@ def peer_certificate(command, url):
     return command.output(*CURL, *PROXIED, "--fail", "--output", os.devnull, "--write-out", "%{certs}", url)
 
 
-@pytest.mark.matrix_except("https-*", "http-curl")
+@pytest.mark.matrix_except("https-curl", "https-fetch")
 @pytest.mark.parametrize("client", CLIENTS)
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_an_unchanged_client_writes_through_the_gateway(launch, gateway, upstream, tenant, client, scheme):
@@ -117,7 +116,8 @@ def test_an_unchanged_client_writes_through_the_gateway(launch, gateway, upstrea
     assert "proxy-authorization" not in request.headers and operation["state"] == "succeeded"
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_the_default_hosts_are_the_address_and_a_test_name(make_gateway, session, upstream, plain, client):
     command = session(make_gateway(api_config(upstream.url, ""), FILES), env={"NO_PROXY": "127.0.0.1"})
     hosts = (f"127.0.0.1:{upstream.port}", "api.ringfence.test")
@@ -154,6 +154,7 @@ def test_clients_work_after_the_command_empties_its_temporary_directory(session,
     assert (len(upstream.writes), command.finish(), command.process.stderr) == (2, 0, "")
 
 
+@pytest.mark.matrix
 def test_the_variable_that_duckdb_reads_has_only_a_host_and_a_port(session, gateway, upstream):
     command = session(gateway)
     assert re.fullmatch(r"http://127\.0\.0\.1:\d+", command.env["HTTP_PROXY"])
@@ -161,6 +162,7 @@ def test_the_variable_that_duckdb_reads_has_only_a_host_and_a_port(session, gate
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 def test_one_connection_carries_successes_and_rejections(session, gateway, upstream):
     urls = [FILE, f"{SITE}/ops/files/b", TICKETS, FILE]
     each = [word for url in urls for word in ("--output", os.devnull, url)]
@@ -186,7 +188,8 @@ STREAM = "fetch(url).then(async got => { for await (const part of got.body) proc
 STREAMING_CLIENTS = {"curl": [*CURL, "--no-buffer"], "fetch": ["node", "-e", NODE + STREAM]}
 
 
-@pytest.mark.parametrize("client", first_in_ci("curl", "fetch"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", ["curl", "fetch"])
 def test_a_response_is_streamed(launch, gateway, upstream, cleanup, client):
     proceed = threading.Event()
     cleanup.callback(proceed.set)
@@ -219,7 +222,8 @@ def test_another_host_is_tunnelled_and_shows_its_own_certificate(session, gatewa
     assert (secure.requests[-1].headers["authorization"], operations(tenant)) == ("Bearer own", [])
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_the_user_s_own_ca_is_still_trusted(session, gateway, authority, secure, client):
     variable = {"curl": "CURL_CA_BUNDLE", "urllib": "SSL_CERT_FILE", "httpx": "SSL_CERT_FILE"}
     trusting = session(gateway, env={variable.get(client, "NODE_EXTRA_CA_CERTS"): authority.file})
@@ -229,6 +233,7 @@ def test_the_user_s_own_ca_is_still_trusted(session, gateway, authority, secure,
     assert [request.headers["authorization"] for request in secure.requests] == ["Bearer own"]
 
 
+@pytest.mark.matrix
 def test_plain_http_to_another_host_is_relayed_unchanged(session, gateway, plain):
     plain.default = Reply(401, b"\x00no", {"Set-Cookie": "a=b", "WWW-Authenticate": "Basic", "X-Own": "1"})
     headers = ("--header", "Cookie: c=d", "--header", "X-Own: 1", "--header", "X-Own: 2")
@@ -276,7 +281,7 @@ def test_a_nested_exec_reaches_other_hosts(session, gateway, make_proxy, authori
     assert (proxy.targets, len(upstream.writes)) == ([f"{OTHER_HOST}:443"], 2)
 
 
-@pytest.mark.matrix_except("http")
+@pytest.mark.matrix
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_refusal_by_the_user_s_proxy_is_reported(session, gateway, make_proxy, authority, scheme):
     command = session(gateway, env=behind(make_proxy().url(f"wrong-{PASSWORD}"), authority))
@@ -286,14 +291,15 @@ def test_a_refusal_by_the_user_s_proxy_is_reported(session, gateway, make_proxy,
     assert "wrong-" not in printed and command.put().status == 200
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("variable", "entries"),
-    first_in_ci(
+    [
         ("NO_PROXY", "127.0.0.1,.example.test"),
         ("no_proxy", f"127.0.0.1, {HOST}"),
         ("NO_PROXY", "127.0.0.0/8,EXAMPLE.TEST"),
         ("no_proxy", "*"),
-    ),
+    ],
 )
 def test_no_proxy_bypasses_the_user_s_proxy_but_not_the_gateway(
     session, gateway, make_proxy, authority, secure, plain, upstream, variable, entries

@@ -46,6 +46,7 @@ def request_of(operation):
     return request["method"], target, request["body"] or b"", headers
 
 
+@pytest.mark.matrix
 def test_every_operation_in_botocores_model_arrives_unchanged(send, upstream):
     model, refused = Session().get_service_model("s3"), {}
     for name in model.operation_names:
@@ -65,6 +66,7 @@ def test_the_name_of_an_operation_does_not_change_its_action(send, tenant):
     assert {each["action"] for each in operations(tenant)} == {"create_bucket", "delete_bucket"}
 
 
+@pytest.mark.matrix
 def test_listings_with_the_parameters_of_minio_and_ceph_are_forwarded(send):
     for parameter in ("metadata", "allow-unordered"):
         assert send("GET", f"/bucket?list-type=2&prefix=site/&{parameter}=true").is_success
@@ -96,6 +98,7 @@ def test_a_batch_delete_with_one_throttled_key_has_had_an_effect(send, upstream,
     assert [each["state"] for each in operations(tenant)] == ["succeeded"]
 
 
+@pytest.mark.matrix
 def test_metadata_in_utf_8_is_signed(send, upstream):
     assert send("PUT", "/bucket/a", headers={"x-amz-meta-title": "caf\u00e9".encode()}).is_success
     assert "x-amz-meta-title" in upstream.writes[0].headers["authorization"]

@@ -338,6 +338,7 @@ def test_a_stale_update_is_rejected_until_the_customer_is_read_again(fenced, lib
     assert (current["name"], updated["name"]) == ("theirs", "mine")
 
 
+@pytest.mark.matrix
 def test_the_module_level_python_api_works(compare):
     program = """
 import os, stripe

@@ -10,7 +10,7 @@ import pytest
 
 from approvals.rules.tenant import Run
 from harness import holds_for, wait_until
-from harness.selection import first_in_ci, in_ci
+from harness.selection import in_ci
 
 from ..real.support import program, run_client
 from .terraform_support import (
@@ -92,13 +92,14 @@ def test_lock_addresses_and_methods_of_the_user_work(begin, start, store, holder
     assert (first.finish(), store.owners, holders()) == (0, ["first"], [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "settings",
-    first_in_ci(
+    [
         "LOCK_METHOD=POST UNLOCK_METHOD=DELETE",
         "LOCK_METHOD=PUT LOCK_ADDRESS=@/lock UNLOCK_METHOD=DELETE UNLOCK_ADDRESS=@/lock",
         "LOCK_METHOD=POST LOCK_ADDRESS=@/lock UNLOCK_METHOD=POST UNLOCK_ADDRESS=@/unlock",
-    ),
+    ],
 )
 def test_a_lock_with_another_method_never_reaches_the_store(start, upstream, store, holders, settings):
     env = dict(f"TF_HTTP_{each}".replace("@", ADDRESS).split("=") for each in settings.split())
@@ -162,6 +163,7 @@ def test_a_lock_holds_back_only_the_writers_of_its_state(begin, start, store):
     assert (second.finish(), store.owners) == (0, ["first", "other", "second"])
 
 
+@pytest.mark.matrix
 def test_an_apply_that_outlasts_the_ttl_keeps_its_lock(begin, start, store, leases):
     first = begin("first", *TTL)
     [lease] = leases()
@@ -249,6 +251,7 @@ def test_an_expired_lock_is_not_taken_again_after_an_outside_write(begin, start,
     assert (first.finish(), store.owners, holders()) == (1, ["earlier"], [])
 
 
+@pytest.mark.matrix
 def test_a_revoked_lock_is_not_taken_again(begin, tenant, store, holders):
     first = begin("first")
     [lock] = holders()
@@ -261,6 +264,7 @@ def shown_lock(process):
     return re.search(r"Lock Info: ID: (\S+)", failure(process))[1]
 
 
+@pytest.mark.matrix
 def test_force_unlock_frees_a_lock_of_the_run_and_fences_its_holder(begin, start, tenant, store, holders):
     token = Run(tenant).api.token
     first = begin("first", token=token)

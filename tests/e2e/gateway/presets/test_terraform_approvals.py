@@ -151,6 +151,7 @@ def test_the_approval_of_an_abandoned_apply_is_withdrawn(start, checkout, approv
     wait_until("no approval is pending", lambda: not approvals(state="pending"))
 
 
+@pytest.mark.matrix
 def test_an_approval_covers_each_save_of_its_lock_and_no_other(gateway, tenant, store, approve_next):
     run, other = Run(tenant), Run(tenant)
 

@@ -12,9 +12,10 @@ import pytest
 from approvals.rules.tenant import Run
 from harness import wait_until
 from harness.gateway import MockUpstream, Reply
-from harness.selection import first_in_ci
 
 from .support import program, run_client
+
+pytestmark = pytest.mark.matrix
 
 CONFIG = """
     listen = "127.0.0.1:0"
@@ -203,10 +204,14 @@ def proxied(tmp_path, upstream, make_gateway, tenant):
     "script",
     [
         forms,
-        *first_in_ci(
-            retries_after_503, ranges, conditions, compression, redirects, uploads, retries_after_an_outage
-        ),
-        pytest.param(retries_after_timeouts, marks=pytest.mark.matrix),
+        retries_after_503,
+        ranges,
+        conditions,
+        compression,
+        redirects,
+        uploads,
+        retries_after_an_outage,
+        retries_after_timeouts,
     ],
 )
 def test_output_and_objects_are_the_same_through_the_gateway(script, direct, proxied):

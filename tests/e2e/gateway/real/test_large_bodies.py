@@ -17,6 +17,8 @@ from harness.api import HTTP
 
 from .support import program, result, run_client
 
+pytestmark = pytest.mark.matrix
+
 MIB, GIB = 1 << 20, 1 << 30
 
 

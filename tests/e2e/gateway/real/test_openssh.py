@@ -124,6 +124,7 @@ def test_named_command_needs_a_lease_on_its_own_resource(gateway, tenant):
     assert result(gateway.request(holder(tenant, "hosts/web/services/api").api, *SCALE)) == 200
 
 
+@pytest.mark.matrix_except("lease0")
 @pytest.mark.parametrize(
     "lease", [("hosts/web",), ("hosts/web/services/**",), ("hosts/web/**", "optimistic")]
 )
@@ -134,6 +135,7 @@ def test_free_form_command_needs_the_whole_host(sshd, gateway, tenant, lease):
     assert not any(sshd.home.iterdir())
 
 
+@pytest.mark.matrix_except("same-algorithm")
 @pytest.mark.parametrize("ecdsa", [False, True], ids=["same-algorithm", "other-algorithm"])
 def test_changed_host_key_is_rejected_until_it_is_pinned(sshd, gateway, run, ecdsa):
     assert result(shell(gateway, run, "true")) == 200
@@ -149,10 +151,12 @@ def test_changed_host_key_is_rejected_until_it_is_pinned(sshd, gateway, run, ecd
     assert (sshd.home / "calls").read_text() == "deploy api 3\n"
 
 
+@pytest.mark.matrix
 def test_any_of_the_host_keys_can_be_pinned(connect, run):
     assert result(shell(connect(pinned=1), run, "true")) == 200
 
 
+@pytest.mark.matrix
 def test_rejected_client_key_can_be_rotated(sshd, gateway, run):
     sshd.client_key = KeyPair(ecdsa=True)
     sshd.start()
@@ -161,6 +165,7 @@ def test_rejected_client_key_can_be_rotated(sshd, gateway, run):
     wait_until("the new key is used", lambda: gateway.request(run.api, *SCALE, key="same").is_success)
 
 
+@pytest.mark.matrix
 def test_oversized_output_is_an_error_but_the_outcome_is_known(gateway, run):
     response = shell(gateway, run, "head -c 3000000 /dev/zero")
     assert (result(response), response.headers["ringfence-state"]) == ("answer_too_large", "succeeded")
@@ -183,10 +188,11 @@ def test_lease_end_sends_term_and_the_next_holder_waits(sshd, gateway, tenant, r
     assert result(gateway.request(successor.api, *SCALE, key="next")) == 200
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("status", "error", "failures"),
     # The gateway's client retries a 503 for 10 s before the check fails.
-    [(429, "rate_limited", 3), pytest.param(503, "no_leader", 30, marks=pytest.mark.matrix)],
+    [(429, "rate_limited", 3), (503, "no_leader", 30)],
 )
 def test_failed_lease_check_does_not_stop_the_command(
     sshd, make_gateway, cluster, upstream, run, background, cleanup, status, error, failures
@@ -221,6 +227,7 @@ def test_failed_lease_check_does_not_stop_the_command(
     assert call.result().json()["exit_status"] == 7
 
 
+@pytest.mark.matrix
 def test_revoked_run_stops_the_command(sshd, gateway, tenant, run, background):
     background.submit(shell, gateway, run, f"trap 'touch terminated; exit' TERM; {BLOCK}")
     wait_for_file(sshd.home / "running")
@@ -245,6 +252,7 @@ def test_command_that_outlives_its_timeout_is_unknown(sshd, connect, run):
     wait_for_file(sshd.home / "terminated")
 
 
+@pytest.mark.matrix
 def test_command_without_an_exit_status_is_unknown(gateway, run):
     assert result(shell(gateway, run, "kill -KILL $$")) == "outcome_unknown"
 

@@ -63,6 +63,7 @@ def test_shown_command_line_is_quoted_as_it_runs(connect):
     assert free_form["account"] == "agent" and "uptime; id" in free_form["command_line"]
 
 
+@pytest.mark.matrix_except("argv")
 @pytest.mark.parametrize("change", [{"user": "agent"}, {"target": "releases"}], ids=["account", "argv"])
 def test_approved_command_is_not_sent_after_its_configuration_changed(sshd, connect, change):
     release, original = sshd.home / "releases/r1", connect()

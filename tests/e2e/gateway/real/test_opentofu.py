@@ -6,6 +6,8 @@ from harness.gateway import Reply
 
 from .support import holder, program, run_client
 
+pytestmark = pytest.mark.matrix
+
 PASSWORD = "state-store-7Qx9Lm4Vw"
 BACKEND = """
 terraform {

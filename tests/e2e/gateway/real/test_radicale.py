@@ -10,6 +10,8 @@ from harness import Process, reserve_port
 
 from .support import holder, result, wait_ready
 
+pytestmark = pytest.mark.matrix
+
 PASSWORD = "radicale-upstream-password"
 CREATE = {"If-None-Match": "*"}
 ROUTES = "".join(

@@ -173,6 +173,7 @@ def test_output_and_files_are_the_same_through_the_gateway(script, proxied, new_
         assert actual == expected
 
 
+@pytest.mark.matrix
 def test_upload_after_a_stale_download_is_rejected(proxied, new_remote):
     first, second, stored = new_remote(), new_remote(), proxied.root / "notes"
     stored.write_text("start\n")

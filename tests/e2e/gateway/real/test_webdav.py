@@ -109,6 +109,7 @@ def set_a_property(send):
     assert ">red<" in send("PROPFIND", headers={"Depth": "0"}).text
 
 
+@pytest.mark.matrix_except("set_a_property")
 @pytest.mark.parametrize("step", [lock_and_unlock, set_a_property])
 def test_locks_and_properties_neither_change_nor_read_the_content(new_run, file, step):
     first, second = new_run(), new_run()

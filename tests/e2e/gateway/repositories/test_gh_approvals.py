@@ -31,7 +31,8 @@ def start(github_site):
     return lambda script: agent(["sh", "-ec", script])
 
 
-@pytest.mark.parametrize("api", in_ci(MERGES, "graphql"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("api", MERGES)
 def test_a_merge_shows_its_branches_and_survives_a_comment(widgets, start, tenant, api):
     tenant.set_rules(MAIN | HELD)
     merge = start(MERGES[api])
@@ -82,6 +83,7 @@ def test_a_rule_on_a_file_applies_to_the_merge_that_changes_it(github_site, widg
     assert head == widgets.head_commit(2)
 
 
+@pytest.mark.matrix
 def test_a_rule_on_a_file_applies_to_any_move_of_a_branch(widgets, start, tenant):
     move = f"gh api -X PATCH {REPOSITORY}/git/refs/heads/main -f sha={'b' * 40}"
     tenant.set_rules({"scope": "github/acme/*/contents/CODEOWNERS", "deny": True})

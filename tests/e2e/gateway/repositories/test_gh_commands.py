@@ -6,12 +6,13 @@ from urllib.parse import urlsplit
 import pytest
 
 from harness.gateway import Reply
-from harness.selection import in_ci
 
 from ..collisions.actors import free_discards
 from ..collisions.github_site import REPOSITORY, shell
 from ..presets.github_state import API, FIRST_COMMIT
 from .support import install_starter, needs_person
+
+pytestmark = pytest.mark.matrix
 
 WIDGETS = "github/acme/widgets"
 RULES = {
@@ -189,8 +190,7 @@ def site(github_site):
     return github_site
 
 
-@pytest.mark.matrix_except("pr-merge")
-@pytest.mark.parametrize("name", in_ci(COMMANDS, "pr-merge", "pr-comment"))
+@pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_meets_exactly_its_rules(site, tenant, tmp_path, name):
     script, met = COMMANDS[name][0], COMMANDS[name][1].split()
     agent = site.parties.fenced("agent")
@@ -212,7 +212,6 @@ def test_a_command_meets_exactly_its_rules(site, tenant, tmp_path, name):
     assert (len(site.writes()) == sent) == (name in DESTRUCTIVE), process.stderr
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "name",
     ["release-delete", "release-edit", "workflow-run", "pr-merge", "file", "issue-close", "issue-delete"],

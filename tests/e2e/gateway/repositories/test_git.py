@@ -99,8 +99,8 @@ def test_a_push_meets_exactly_its_rules(repository, tenant, name):
     assert repository.inspect("show-ref") != refs
 
 
-@pytest.mark.matrix_except("delete")
-@pytest.mark.parametrize("name", in_ci(PUSHES, "own-force", "delete"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", PUSHES)
 def test_the_starter_policy_holds_only_destructive_pushes(repository, tenant, tmp_path, name):
     install_starter(tenant, tmp_path, "git", "code")
     push = prepare(repository, name)
@@ -122,6 +122,7 @@ def test_the_view_lists_the_commits_added_and_dropped(repository, tenant, name):
     output(push)
 
 
+@pytest.mark.matrix
 def test_a_ref_rule_of_the_api_holds_a_push(repository, tenant):
     api = f'[upstreams.github]\npreset = "github"\nurl = "{repository.server.url}"\nhosts = ["api.test"]'
     repository.upstream = api + repository.upstream

@@ -15,6 +15,7 @@ DAEMON = "./record daemon >/dev/null 2>&1 & until [ -s daemon.pid ]; do sleep 0.
 sessions = pytest.mark.parametrize("prefix", ["setsid", ""], ids=["own session", "same group"])
 
 
+@pytest.mark.matrix_except("own session-exec")
 @under(BARE, "exec")
 @sessions
 def test_a_daemon_keeps_running_and_delays_nothing(testbed, shell, wrapper, prefix):
@@ -25,6 +26,7 @@ def test_a_daemon_keeps_running_and_delays_nothing(testbed, shell, wrapper, pref
     assert testbed.settled_signals("daemon", daemon) == ["USR1"]
 
 
+@pytest.mark.matrix_except("own session-lease exec")
 @under("lease exec")
 @sessions
 def test_a_daemon_under_a_lease_is_stopped_with_a_note(testbed, prefix):
@@ -33,6 +35,7 @@ def test_a_daemon_under_a_lease_is_stopped_with_a_note(testbed, prefix):
     assert "stop" in process.stderr and "lease" in process.stderr, process.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("prefix", ["setsid", ""], ids=["own session", "ignores the signal"])
 def test_a_daemon_does_not_delay_the_prompt_after_ctrl_c(testbed, shell, wrapper, prefix):
     (testbed.home / "daemon").write_text("echo $$ >daemon.pid; until [ -e finish ]; do sleep 0.1; done")
@@ -43,7 +46,7 @@ def test_a_daemon_does_not_delay_the_prompt_after_ctrl_c(testbed, shell, wrapper
     assert (shell.status(), is_alive(daemon)) == (130, wrapper in ("bare", "exec"))
 
 
-@pytest.mark.matrix_except("kill-lease-bare")
+@pytest.mark.matrix
 @under("bare")
 @pytest.mark.parametrize("options", ["", "--scope $SCOPE"], ids=["no lease", "lease"])
 @pytest.mark.parametrize("kill", [os.kill, os.killpg])
@@ -57,6 +60,7 @@ def test_the_child_of_a_terminated_script_gets_one_signal_and_time_to_finish(tes
     assert (process.wait(), process.stdout, testbed.signals("child")) == (143, "", ["TERM"])
 
 
+@pytest.mark.matrix
 @under(BARE, "exec")
 def test_a_script_that_relays_a_signal_and_exits_is_its_child_s_only_source(testbed):
     process = testbed.start("sh", "-c", "trap 'kill -USR1 $!; exit 9' TERM; ./record child & wait")
@@ -68,6 +72,7 @@ def test_a_script_that_relays_a_signal_and_exits_is_its_child_s_only_source(test
     assert process.wait() == 9
 
 
+@pytest.mark.matrix
 @under("exec", CONFINED)
 def test_a_further_signal_reaches_the_child_and_ends_the_wait(testbed):
     process = testbed.start("sh", "-c", "./record child; echo next")

@@ -18,11 +18,13 @@ def test_an_exit_code_stays_an_exit_code(testbed, code):
     assert (process.wait(), process.stderr) == (code, "")
 
 
-@pytest.mark.parametrize("name", in_ci(FATAL, "TERM", "KILL", "SEGV"))
+@pytest.mark.matrix_except("exec-TERM")
+@pytest.mark.parametrize("name", FATAL)
 def test_death_by_a_signal_gives_128_plus_its_number(shell, name):
     assert shell.run(f"$WRAP sh -c 'kill -{name} $$'")[0] == 128 + signal.Signals[f"SIG{name}"]
 
 
+@pytest.mark.matrix_except("exec-typed")
 @pytest.mark.parametrize("runner", ["eval", "bash -c"], ids=["typed", "script"])
 def test_ctrl_c_ends_a_loop(shell, runner):
     shell.enter(f"{runner} 'for i in 1 2; do $WRAP cat; echo continued; done'")
@@ -32,6 +34,7 @@ def test_ctrl_c_ends_a_loop(shell, runner):
     assert shell.expect(r"continued|<status \d+>")[0] == "<status 130>"
 
 
+@pytest.mark.matrix
 def test_a_loop_continues_if_the_command_handles_ctrl_c(testbed, shell):
     shell.enter("bash -c 'for i in 1 2; do $WRAP ./record $i; echo $i gave $?; done'")
     testbed.pid("1")
@@ -41,6 +44,7 @@ def test_a_loop_continues_if_the_command_handles_ctrl_c(testbed, shell):
     shell.expect("1 gave 7\n2 gave 7\n")
 
 
+@pytest.mark.matrix
 @under("lease exec")
 def test_ctrl_c_ends_a_loop_that_waits_for_a_lease(testbed, shell):
     testbed.start("./record", "holder")

@@ -65,12 +65,14 @@ def test_a_denied_push_fails_with_the_reason(push, server, tenant):
     assert not has_main(server)
 
 
+@pytest.mark.matrix
 def test_the_server_s_rejection_of_an_approved_push_is_shown(push, server, tenant):
     process, message = push(), server.protect_main("app")
     approve(tenant, pending_approval(tenant))
     assert message in output(process, 1) and not has_main(server)
 
 
+@pytest.mark.matrix
 def test_an_http_error_after_the_approval_fails_the_push(push, server, tenant):
     process = push()
     (server.root / OWNER / "app.git").rename(server.root / OWNER / "moved.git")

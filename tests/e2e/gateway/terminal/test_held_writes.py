@@ -54,6 +54,7 @@ def pending(tenant):
     return tenant.approver.items("/v1/approvals", state="pending")
 
 
+@pytest.mark.matrix
 def test_a_keyed_request_stays_open_for_the_next_command_of_its_run(hold, tenant, upstream):
     hold(KEYED, "--name", "agent").stop()
     approval = pending_approval(tenant)
@@ -63,6 +64,7 @@ def test_a_keyed_request_stays_open_for_the_next_command_of_its_run(hold, tenant
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 def test_a_keyed_request_stays_open_beside_another_command_too(hold, occupied, tenant, upstream):
     hold(KEYED, *occupied).stop()
     approval = pending_approval(tenant)
@@ -72,6 +74,7 @@ def test_a_keyed_request_stays_open_beside_another_command_too(hold, occupied, t
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 def test_a_denied_key_does_not_ask_again(hold, launch, gateway, tenant, upstream):
     first = hold(KEYED)
     deny(tenant, pending_approval(tenant), "wrong order")
@@ -80,7 +83,7 @@ def test_a_denied_key_does_not_ask_again(hold, launch, gateway, tenant, upstream
     assert (pending(tenant), upstream.writes) == ([], [])
 
 
-@pytest.mark.matrix_except("1")
+@pytest.mark.matrix
 @pytest.mark.parametrize("leaver", [0, 1])
 def test_a_command_that_exits_does_not_fail_another_that_waits_with_its_key(
     hold, occupied, tenant, upstream, leaver
@@ -92,7 +95,7 @@ def test_a_command_that_exits_does_not_fail_another_that_waits_with_its_key(
     assert len(upstream.writes) == 1
 
 
-@pytest.mark.matrix_except("*-9-during", "*-15-after")
+@pytest.mark.matrix_except("command0-9-during")
 @pytest.mark.parametrize("approved", ["during", "after"])
 @pytest.mark.parametrize(("command", "number"), [(put(), signal.SIGKILL), (KEYED, signal.SIGTERM)])
 def test_a_held_write_survives_a_restart_of_the_gateway(
@@ -110,6 +113,7 @@ def test_a_held_write_survives_a_restart_of_the_gateway(
     assert len(upstream.writes) == len(operations(tenant)) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kill", [os.kill, os.killpg])
 def test_killing_an_overlapping_exec_withdraws_its_request(hold, occupied, tenant, upstream, kill):
     kill(hold(put(), *occupied).pid, signal.SIGKILL)
@@ -123,6 +127,7 @@ def test_killing_exec_withdraws_its_request_and_leaves_a_shared_run(hold, tenant
     assert [run["state"] for run in runs(tenant)] == ["active"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("run", ["joined", "inherited"])
 def test_killing_exec_leaves_a_run_that_others_use(launch, gateway, tenant, tmp_path, run):
     settings = {"env": {"RINGFENCE_JOIN": "agent"}} if run == "joined" else {"token": Run(tenant).api.token}

@@ -43,6 +43,7 @@ def test_ctrl_z_returns_to_the_shell_and_fg_resumes(testbed, shell, line):
     assert (shell.status(), testbed.signals("command")) == (7, ["USR1", "USR2"])
 
 
+@pytest.mark.matrix
 def test_bg_resumes_the_job_in_the_background(testbed, shell):
     shell.enter("$WRAP ./record command")
     testbed.pid("command")
@@ -51,6 +52,7 @@ def test_bg_resumes_the_job_in_the_background(testbed, shell):
     assert shell.run("bg; wait $!")[0] == 7
 
 
+@pytest.mark.matrix
 def test_a_suspended_job_can_be_terminated(testbed, shell):
     shell.enter("$WRAP ./record command")
     testbed.pid("command")
@@ -60,12 +62,14 @@ def test_a_suspended_job_can_be_terminated(testbed, shell):
     assert testbed.settled_signals("command", job) == ["TERM"]
 
 
-@pytest.mark.parametrize("target", first_in_ci("-TSTP $$", "-TSTP 0", "-STOP $$"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("target", ["-TSTP $$", "-TSTP 0", "-STOP $$"])
 def test_a_command_can_suspend_itself_as_an_editor_does(shell, target):
     assert "Stopped" in shell.run(f"$WRAP sh -c 'kill {target}; exit 7'")[1]
     assert shell.run("fg")[0] == 7
 
 
+@pytest.mark.matrix
 def test_a_command_that_ignores_ctrl_z_keeps_the_terminal(testbed, shell):
     shell.enter(f"$WRAP env --ignore-signal=TSTP {PROMPT}")
     testbed.pid("command")
@@ -74,6 +78,7 @@ def test_a_command_that_ignores_ctrl_z_keeps_the_terminal(testbed, shell):
     assert shell.status() == 0 and "got word" in shell.screen
 
 
+@pytest.mark.matrix
 def test_ctrl_z_has_no_effect_if_no_shell_could_resume_the_command(testbed, shell):
     """The command leads its session, as under `ssh -t` or `docker run -it`."""
     shell.enter(f"exec $WRAP {PROMPT}")
@@ -83,6 +88,7 @@ def test_ctrl_z_has_no_effect_if_no_shell_could_resume_the_command(testbed, shel
     shell.expect("got word")
 
 
+@pytest.mark.matrix
 def test_an_interactive_shell_as_the_command_controls_its_own_jobs(testbed, shell):
     shell.run('$WRAP env "PS1=$PS1" bash --norc --noediting')
     shell.enter("./record command")
@@ -92,6 +98,7 @@ def test_an_interactive_shell_as_the_command_controls_its_own_jobs(testbed, shel
     assert [shell.run(line)[0] for line in ("fg", "exit 9", "true")] == [7, 9, 0]
 
 
+@pytest.mark.matrix
 @under("exec", CONFINED)
 def test_ctrl_z_suspends_two_nested_wrappers(testbed, shell):
     shell.enter("$WRAP ringfence exec -- ./record command")
@@ -101,6 +108,7 @@ def test_ctrl_z_suspends_two_nested_wrappers(testbed, shell):
     assert shell.run("fg")[0] == 7
 
 
+@pytest.mark.matrix
 def test_a_background_job_stops_for_input_and_gets_it_after_fg(shell):
     shell.enter(f"set -b; $WRAP {PROMPT} &")
     shell.expect("Stopped")
@@ -109,6 +117,7 @@ def test_a_background_job_stops_for_input_and_gets_it_after_fg(shell):
     assert shell.status() == 0
 
 
+@pytest.mark.matrix
 def test_a_command_that_another_process_pauses_and_resumes_finishes(testbed):
     process = testbed.start("./record", "command")
     os.kill(pid := testbed.pid("command"), signal.SIGSTOP)
@@ -118,6 +127,7 @@ def test_a_command_that_another_process_pauses_and_resumes_finishes(testbed):
     assert process.wait() == 7
 
 
+@pytest.mark.matrix
 @under("exec", CONFINED)
 def test_a_resumed_command_reaches_the_gateway(testbed, shell):
     shell.enter(f"$WRAP sh -c './record command; curl -sSf -X PUT {FILE}'")
@@ -127,6 +137,7 @@ def test_a_resumed_command_reaches_the_gateway(testbed, shell):
     assert shell.run("fg")[0] == 0
 
 
+@pytest.mark.matrix_except("running child-bare")
 @under("bare")
 @pytest.mark.parametrize("prefix", ["", "setsid"], ids=["suspended child", "running child"])
 def test_no_process_of_a_suspended_job_outlives_its_lease(testbed, shell, prefix):

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from harness import wait_until
-from harness.selection import first_in_ci, in_ci
+from harness.selection import first_in_ci
 
 from ..presets.exec_support import is_alive
 from .shell import CTRL_BACKSLASH, CTRL_C
@@ -50,7 +50,8 @@ def test_a_signal_to_the_group_reaches_each_process_once(testbed, job, name):
     assert testbed.settled_signals("child", testbed.pid("child")) == [name]
 
 
-@pytest.mark.parametrize("kill", first_in_ci(os.kill, os.killpg))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kill", [os.kill, os.killpg])
 def test_a_second_signal_is_delivered_too(testbed, job, kill):
     kill(job, signal.SIGTERM)
     assert testbed.settled_signals("command", job) == ["TERM"]
@@ -58,8 +59,9 @@ def test_a_second_signal_is_delivered_too(testbed, job, kill):
     wait_until("the second signal arrives", lambda: testbed.signals("command").count("TERM") == 2, 30)
 
 
-@pytest.mark.parametrize("feed", first_in_ci("", "</dev/null"))
-@pytest.mark.parametrize("name", in_ci(["INT", "QUIT", "WINCH"], "INT", "WINCH"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("feed", ["", "</dev/null"])
+@pytest.mark.parametrize("name", ["INT", "QUIT", "WINCH"])
 def test_a_signal_from_the_terminal_arrives_once(testbed, shell, name, feed):
     shell.enter(f"$WRAP ./record command {feed}")
     testbed.pid("command")
@@ -72,6 +74,7 @@ def test_a_signal_from_the_terminal_arrives_once(testbed, shell, name, feed):
     assert shell.status() == 7
 
 
+@pytest.mark.matrix
 def test_a_script_that_relays_a_signal_is_its_child_s_only_source(testbed):
     process = testbed.start("sh", "-c", "trap 'kill -USR1 $!' TERM; ./record child & wait; wait $!")
     child = testbed.pid("child")
@@ -82,6 +85,7 @@ def test_a_script_that_relays_a_signal_is_its_child_s_only_source(testbed):
     assert process.wait() == 7
 
 
+@pytest.mark.matrix
 @under("exec", CONFINED)
 @pytest.mark.parametrize("kill", [os.kill, os.killpg])
 def test_a_nested_exec_adds_no_signal(testbed, shell, kill):
@@ -99,6 +103,7 @@ def test_a_hang_up_ends_the_job(testbed, shell, suffix):
     wait_until("the job has ended", lambda: not any(map(is_alive, pids)), 30)
 
 
+@pytest.mark.matrix
 def test_a_hang_up_reaches_a_command_that_replaced_the_shell(testbed, shell):
     shell.enter("exec $WRAP ./record command")
     testbed.pid("command")
@@ -106,7 +111,8 @@ def test_a_hang_up_reaches_a_command_that_replaced_the_shell(testbed, shell):
     assert testbed.settled_signals("command", shell.pid) == ["HUP"]
 
 
-@pytest.mark.parametrize("words", first_in_ci("nohup $WRAP", "$WRAP nohup"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("words", ["nohup $WRAP", "$WRAP nohup"])
 def test_nohup_survives_a_hang_up(testbed, shell, words):
     shell.run(f"{words} ./record command & echo $! >job.pid")
     testbed.pid("command")
@@ -116,6 +122,7 @@ def test_nohup_survives_a_hang_up(testbed, shell, words):
     assert testbed.settled_signals("command", job) == ["USR1"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("names", ["", "HUP INT QUIT TERM USR1 TSTP TTIN TTOU WINCH"], ids=["none", "many"])
 def test_the_command_inherits_which_signals_are_ignored(testbed, names):
     outer = ["env", *(f"--ignore-signal={name}" for name in names.split())]

@@ -7,12 +7,13 @@ import pytest
 
 from harness import wait_until
 from harness.gateway import Reply
-from harness.selection import first_in_ci
 
 from ..presets.exec_support import is_alive
 from ..real.support import program
 from .shell import CTRL_C
 from .testbed import BARE, under
+
+pytestmark = pytest.mark.matrix
 
 MAIN = """
 terraform {
@@ -58,7 +59,7 @@ def assert_saved(testbed, upstream):
 
 
 @under(BARE, "exec")
-@pytest.mark.parametrize("kill", first_in_ci(os.kill, os.killpg))
+@pytest.mark.parametrize("kill", [os.kill, os.killpg])
 def test_an_apply_saves_its_state_when_its_script_is_terminated(testbed, upstream, wrapper, kill):
     process = testbed.start("sh", "-c", SCRIPT)
     testbed.pid("tofu")
@@ -69,9 +70,8 @@ def test_an_apply_saves_its_state_when_its_script_is_terminated(testbed, upstrea
     assert process.wait() == (-signal.SIGTERM if wrapper == "bare" else 143)
 
 
-@pytest.mark.matrix
 @under(BARE, "exec")
-@pytest.mark.parametrize("name", first_in_ci("TERM", "INT"))
+@pytest.mark.parametrize("name", ["TERM", "INT"])
 def test_an_apply_in_a_terminal_saves_its_state_when_its_job_is_interrupted(testbed, upstream, name):
     shell = testbed.open_shell()
     shell.enter(f"$WRAP sh -c '{SCRIPT}'")

@@ -52,6 +52,7 @@ def test_a_child_killed_in_a_call_is_restarted_and_not_sent_the_call_again(make_
     assert site.operations()[0]["detail"] == "the MCP server gave no conclusive result"
 
 
+@pytest.mark.matrix
 def test_a_child_that_dies_fails_all_of_its_calls(make_site, background):
     site = make_site()
     site.server.script(HOLD, HOLD, Step(fault="exit"))
@@ -73,7 +74,7 @@ def test_a_child_that_dies_between_calls_costs_no_write(make_site):
     assert (len(site.server.calls), site.states()) == (1, ["succeeded"])
 
 
-@pytest.mark.matrix_except("endless line-")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("step", "cause"),
     [
@@ -129,6 +130,7 @@ def test_a_child_that_stops_reading_is_replaced(make_site, make_mock, background
     assert not is_alive(site.server.pids[0])
 
 
+@pytest.mark.matrix
 def test_a_busy_child_with_one_thread_is_not_replaced(make_site, background):
     site = make_site()
     site.server.script(Step(blocks=True, hold=True))
@@ -140,6 +142,7 @@ def test_a_busy_child_with_one_thread_is_not_replaced(make_site, background):
     assert (code(write.result()), len(site.server.pids)) == (OK, 1) and "write" in listing.result()
 
 
+@pytest.mark.matrix
 def test_a_slow_start_fails_only_at_its_timeout_and_delays_no_other_upstream(
     make_site, make_mock, background
 ):
@@ -156,6 +159,7 @@ def test_a_slow_start_fails_only_at_its_timeout_and_delays_no_other_upstream(
     assert (code(pending.result()), site.states()) == (OK, ["succeeded"] * 2)
 
 
+@pytest.mark.matrix
 def test_banners_and_standard_error_are_logged_and_do_not_disturb_a_call(make_site, make_mock):
     site = make_site(make_mock(banner="Notes server 1.0 is ready"))
     site.server.script(Step(stdout="debug: saving", stderr="warning: low disk"))
@@ -164,6 +168,7 @@ def test_banners_and_standard_error_are_logged_and_do_not_disturb_a_call(make_si
     wait_until("the output is logged", lambda: all(line in site.gateway.log for line in lines), 10)
 
 
+@pytest.mark.matrix
 def test_a_child_that_cannot_start_is_reported_and_tried_again(make_site, make_mock):
     missing = '[upstreams.missing]\nmcp.command = ["./no-such-server"]\n'
     site = make_site(make_mock(crash="no database"), more=missing + tool_table("missing", "write", "m/all"))
@@ -208,6 +213,7 @@ def test_a_relative_program_is_found_in_the_configured_directory(make_site, make
     assert mock.events("start")[0]["directory"] == str(mock.directory)
 
 
+@pytest.mark.matrix
 def test_a_reload_keeps_a_child_whose_program_is_unchanged(make_site):
     site = make_site()
     host = site.raw()
@@ -246,6 +252,7 @@ def test_a_reload_replaces_a_changed_child_after_its_calls_have_ended(make_site,
     wait_until_gone(old)
 
 
+@pytest.mark.matrix
 def test_a_reload_stops_the_child_of_a_removed_upstream(make_site, make_mock):
     removed = make_mock(stubborn=True)
     site = make_site(more=removed.table(name="other"))
@@ -255,9 +262,10 @@ def test_a_reload_stops_the_child_of_a_removed_upstream(make_site, make_mock):
     assert (code(site.raw().call("write", path="a")), len(site.server.pids)) == (OK, 1)
 
 
+@pytest.mark.matrix_except("9-False")
 @pytest.mark.parametrize(
     ("number", "stubborn"),
-    [(signal.SIGKILL, False), *first_in_ci((signal.SIGTERM, True), (signal.SIGINT, True))],
+    [(signal.SIGKILL, False), (signal.SIGTERM, True), (signal.SIGINT, True)],
 )
 def test_no_child_outlives_the_gateway(make_site, make_mock, number, stubborn):
     site = make_site(make_mock(stubborn=stubborn))
@@ -268,6 +276,7 @@ def test_no_child_outlives_the_gateway(make_site, make_mock, number, stubborn):
     wait_until_gone(*pids)
 
 
+@pytest.mark.matrix
 def test_a_child_that_is_still_starting_ends_with_the_gateway(make_site, make_mock):
     mock = make_mock(stubborn=True)
     mock.command = ["sh", "-c", f"{shlex.join(mock.command)} < /dev/null"]
@@ -277,6 +286,7 @@ def test_a_child_that_is_still_starting_ends_with_the_gateway(make_site, make_mo
     wait_until_gone(*pids)
 
 
+@pytest.mark.matrix
 def test_no_child_outlives_a_command_that_lists_its_tools(make_mock, binaries, tmp_path):
     mock = make_mock(stubborn=True)
     (config := tmp_path / "gateway.toml").write_text(

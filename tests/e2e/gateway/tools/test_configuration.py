@@ -40,6 +40,7 @@ def check(binaries, tmp_path):
     return run
 
 
+@pytest.mark.matrix_except("*hunter2*")
 @pytest.mark.parametrize(
     ("upstream", "tool", "named"),
     [

@@ -98,6 +98,7 @@ def test_the_command_shows_the_state_of_each_tool(make_site):
     assert wrong.returncode != 0 and "notes" in wrong.stderr and site.server.calls == []
 
 
+@pytest.mark.matrix
 def test_accepting_the_digest_of_an_updated_program_restarts_the_server(make_site, make_mock):
     site = make_site(make_mock(fixed_tools=True))
     host = site.raw()

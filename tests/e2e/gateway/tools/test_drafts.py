@@ -23,6 +23,7 @@ def draft(make_mock, binaries):
     return run
 
 
+@pytest.mark.matrix_except("read_query")
 @pytest.mark.parametrize("name", ["read_query", "get_commit"])
 def test_a_likely_read_causes_a_warning_until_it_has_a_kind(draft, binaries, tmp_path, name):
     def warnings(config):
@@ -37,6 +38,7 @@ def test_a_likely_read_causes_a_warning_until_it_has_a_kind(draft, binaries, tmp
         assert warnings(config.replace(header, f'{header}\nkind = "{kind}"')) == []
 
 
+@pytest.mark.matrix
 def test_the_suggested_line_prevents_a_lost_update(draft, make_gateway, tenant):
     config = draft("read_query")
     assert config.count(SUGGESTION) == 1

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from harness import wait_until
-from harness.selection import first_in_ci, in_ci
+from harness.selection import first_in_ci
 
 from .hosts import OK, TOOL_ERROR, code, sdk_host, text
 from .mock_server import Step
@@ -46,7 +46,8 @@ def test_line_breaks_in_a_request_do_not_split_the_childs_message(make_site):
     assert site.server.arguments == [{"path": "a", "n": [1]}]
 
 
-@pytest.mark.parametrize("kind", first_in_ci("stdio legacy", "sse modern"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", ["stdio legacy", "sse modern"])
 @pytest.mark.parametrize("lines", [20_000, pytest.param(400_000, marks=pytest.mark.long)])
 def test_large_arguments_and_results_arrive_whole(make_site, kind, lines):
     site = make_site(kind)
@@ -103,7 +104,8 @@ def exercise(host):
     return tools, responses, [each for each in progress if each[2] == "writing"]
 
 
-@pytest.mark.parametrize("transport", in_ci(["stdio", "json", "sse"], "sse"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("transport", ["stdio", "json", "sse"])
 def test_a_server_of_the_official_sdk_behaves_as_without_the_gateway(make_site, spawn, tmp_path, transport):
     notes = tmp_path / "notes.txt"
     target = command = [sys.executable, str(Path(__file__).with_name("sdk_server.py")), transport, str(notes)]

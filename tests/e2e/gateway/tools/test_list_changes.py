@@ -29,6 +29,7 @@ def test_a_change_between_calls_reaches_the_host(make_site, make_mock, backgroun
     assert code(host.call("write", path="a")) == OK and list(host.tools()) == ["read", "write", "book"]
 
 
+@pytest.mark.matrix
 def test_a_reload_is_announced_and_a_stream_keeps_neither_a_child_nor_the_gateway_alive(make_site):
     site = make_site()
     host, server = site.raw(), site.server
@@ -43,6 +44,7 @@ def test_a_reload_is_announced_and_a_stream_keeps_neither_a_child_nor_the_gatewa
         assert site.gateway.process.stop() == 0 and list(stream) == []
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("modern", [False, True])
 def test_the_relay_passes_on_a_change(make_site, make_mock, make_relay, modern):
     site = make_site(make_mock(announces=True, tools=TOOLS[:1]))
@@ -56,6 +58,7 @@ def test_the_relay_passes_on_a_change(make_site, make_mock, make_relay, modern):
     assert "write" in relay.names() and relay.disconnect() == 0
 
 
+@pytest.mark.matrix
 def test_the_relay_listens_again_after_a_restart_of_the_gateway(make_site, make_mock, make_relay):
     site = make_site(make_mock(announces=True))
     relay = make_relay(site)

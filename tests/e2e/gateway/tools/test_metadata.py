@@ -47,7 +47,8 @@ def test_the_relay_passes_on_meta_and_log_messages(make_site, make_relay, modern
     assert logged(relay.notifications) == [{"disk": "full"}]
 
 
-@pytest.mark.parametrize("modern", first_in_ci(False, True))
+@pytest.mark.matrix
+@pytest.mark.parametrize("modern", [False, True])
 def test_the_relay_has_the_instructions_of_its_upstreams(make_site, make_mock, make_relay, modern):
     site = make_site(more=make_mock(instructions="Be brief.").table(name="other"))
     assert site.raw().tools() and site.raw(upstream="other").tools()

@@ -44,6 +44,7 @@ def test_the_relay_ends_only_a_run_that_it_created(make_site, make_relay, is_own
     assert (run["state"] == "active") != is_own
 
 
+@pytest.mark.matrix
 def test_a_host_that_starts_a_process_for_each_call_keeps_its_run_by_a_file_or_a_name(
     make_site, make_relay, tmp_path, capfd
 ):
@@ -113,6 +114,7 @@ def test_options_limit_the_upstreams_and_the_resources(make_site, make_mock, mak
     assert "--upstream" in text(make_relay(site, "--upstream", "misspelled").listing())
 
 
+@pytest.mark.matrix
 def test_shared_and_long_names_are_changed_and_reach_their_own_tools(make_site, make_mock, make_relay):
     names = ["x" * 64, "x" * 100 + "1", "x" * 100 + "2"]
     other = make_mock(tools=TOOLS + [tool(name) for name in names])
@@ -150,6 +152,7 @@ def test_a_canceled_write_is_retried_and_a_canceled_read_is_stopped(make_site, m
     assert not relay._responses.keys() & canceled
 
 
+@pytest.mark.matrix
 def test_a_cancellation_that_crosses_the_response_still_makes_the_repeat_a_retry(make_site, make_relay):
     site = make_site()
     relay = make_relay(site)
@@ -171,6 +174,7 @@ def test_a_write_survives_its_relay_and_the_next_relay_of_the_run_gets_the_resul
     assert (text(relay.use("write", path="a")), len(site.server.calls)) == ("first", 1)
 
 
+@pytest.mark.matrix
 def test_the_relay_says_whether_a_call_was_sent_while_the_gateway_is_down(make_site, make_relay):
     site = make_site()
     relay = make_relay(site)
@@ -189,6 +193,7 @@ def test_the_relay_says_whether_a_call_was_sent_while_the_gateway_is_down(make_s
     assert site.server.arguments == [{"path": "a"}, {"path": "b"}]
 
 
+@pytest.mark.matrix
 def test_an_upstream_that_is_down_is_left_out_with_a_note(make_site, make_mock, make_relay, capfd):
     site = make_site(more=make_mock(crash="no database").table(name="broken"))
     assert make_relay(site).names() == ["notes__read", "notes__write", "notes__book"]
@@ -196,6 +201,7 @@ def test_an_upstream_that_is_down_is_left_out_with_a_note(make_site, make_mock, 
     assert "exit status: 1" in text(make_relay(site, "--upstream", "broken").listing())
 
 
+@pytest.mark.matrix
 def test_exact_numbers_and_unknown_content_pass_through_the_relay(make_site, make_relay):
     site = make_site()
     site.server.script(Step(result=f'{{"z":{10**30 + 1},"content":[{{"type":"hologram"}}]}}'))

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from harness import holds_for, wait_until
-from harness.selection import first_in_ci, in_ci
+from harness.selection import first_in_ci
 
 from ..transparent.support import disconnect
 from .hosts import HTTP, OK, code, text
@@ -34,10 +34,9 @@ def test_a_call_that_the_host_times_out_and_repeats_takes_effect_once(make_site,
     assert (code(again.call("write", path="a")), len(site.server.calls)) == (OK, 2)
 
 
-@pytest.mark.parametrize(
-    "kind", in_ci(["stdio legacy", "stdio modern", "json modern", "sse modern"], "stdio legacy", "sse modern")
-)
-@pytest.mark.parametrize("cause", first_in_ci("timeout", "notification", "disconnect"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", ["stdio legacy", "stdio modern", "json modern", "sse modern"])
+@pytest.mark.parametrize("cause", ["timeout", "notification", "disconnect"])
 def test_the_server_is_told_to_cancel_a_read_but_never_a_write(make_site, background, kind, cause):
     site = make_site(kind, "timeout_ms = 1000" if cause == "timeout" else "")
     host, server = site.raw(), site.server
@@ -70,6 +69,7 @@ def test_the_server_is_told_to_cancel_a_read_but_never_a_write(make_site, backgr
     assert len(server.calls) == 2
 
 
+@pytest.mark.matrix
 def test_a_disconnect_during_a_large_streamed_result_makes_the_repeat_a_retry(make_site):
     site = make_site()
     host = site.raw()

@@ -19,6 +19,7 @@ def assert_no_leak(site, *values):
         assert not any(part in str(value) for part in ("7Qx+Zp9", "Lm4?Vw")), value
 
 
+@pytest.mark.matrix_except("stdio legacy")
 @pytest.mark.parametrize("kind", [STDIO, "sse modern"])
 def test_a_secret_appears_in_no_result_error_description_operation_or_log(make_site, make_mock, kind):
     mock = make_mock(kind, banner=LEAK)

@@ -37,7 +37,8 @@ def test_the_next_call_does_not_run_and_other_runs_are_unaffected(make_site, nam
     assert code(other.call("write", path="a")) == OK and site.server.sessions[-1] == site.server.sessions[1]
 
 
-@pytest.mark.parametrize("cause", first_in_ci("reload", "restart", "other replica", "exit in a call"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("cause", ["reload", "restart", "other replica", "exit in a call"])
 def test_a_run_is_told_that_its_child_is_gone(make_site, cause):
     site = make_site(STDIO, replicas=2 if cause == "other replica" else 1)
     host, idle = site.raw(), site.raw()
@@ -68,6 +69,7 @@ def test_the_retry_of_a_write_from_before_the_loss_gets_that_writes_outcome(make
     assert_told_once(site, host)
 
 
+@pytest.mark.matrix
 def test_a_run_that_returns_to_a_replica_does_not_silently_get_its_earlier_child(make_site):
     site = make_site(STDIO, replicas=2)
     host = site.raw()
@@ -90,6 +92,7 @@ def test_a_run_is_warned_that_the_shared_child_has_restarted_with_its_gateway(ma
     ]
 
 
+@pytest.mark.matrix
 def test_a_program_that_cannot_start_makes_all_runs_pause(make_site, make_mock):
     mock = make_mock()
     broken = mock.directory / "broken"
@@ -108,6 +111,7 @@ def test_a_program_that_cannot_start_makes_all_runs_pause(make_site, make_mock):
     wait_until("the program starts", lambda: code(hosts[0].call("read", path="a")) == OK)
 
 
+@pytest.mark.matrix
 def test_a_runs_child_outlasts_a_reload(make_site):
     site = make_site(STDIO)
     host = site.raw()
@@ -117,6 +121,7 @@ def test_a_runs_child_outlasts_a_reload(make_site):
     assert code(host.call("unlisted", path="a")) == OK and len(set(site.server.sessions)) == 1
 
 
+@pytest.mark.matrix
 def test_a_run_over_the_limit_replaces_the_longest_idle_child(make_site):
     site = make_site(STDIO, "mcp.max_sessions = 2")
     (first, second, third), server = (site.raw() for _ in range(3)), site.server
@@ -133,6 +138,7 @@ def test_a_run_over_the_limit_replaces_the_longest_idle_child(make_site):
     assert is_alive(kept)
 
 
+@pytest.mark.matrix
 def test_a_child_with_a_call_in_progress_is_not_replaced(make_site, background):
     site = make_site(STDIO, "mcp.max_sessions = 1")
     site.server.script(HOLD)
@@ -152,6 +158,7 @@ def test_the_child_of_an_ended_run_is_stopped(make_site):
     wait_until("the child has ended", lambda: not is_alive(site.server.sessions[0]))
 
 
+@pytest.mark.matrix
 def test_no_child_of_a_run_outlives_the_gateway(make_site, make_mock):
     site = make_site(make_mock(stubborn=True))
     assert code(site.raw().call("write", path="a")) == OK and site.gateway.process.stop() == 0

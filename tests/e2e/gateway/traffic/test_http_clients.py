@@ -14,8 +14,8 @@ from .clients import CLIENTS, GATEWAYS, OWN, PYTHON_CLIENTS, QUICK_JVM, credenti
 PORTABLE = {"RINGFENCE_TEST_PORTABLE": "1"}
 
 
-@pytest.mark.matrix_except("HttpClient")
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "urllib3", "HttpClient"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_only_requests_for_the_upstream_go_to_the_gateway(
     session, gateway, upstream, plain, tenant, put_with, client
 ):
@@ -26,9 +26,9 @@ def test_only_requests_for_the_upstream_go_to_the_gateway(
     assert [operation["state"] for operation in operations(tenant)] == ["succeeded"] * 2
 
 
-@pytest.mark.matrix_except("http.client-*")
+@pytest.mark.matrix
 @pytest.mark.parametrize("gateway", ["loopback"], indirect=True)
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "http.client", "HttpURLConnection"))
+@pytest.mark.parametrize("client", CLIENTS)
 def test_an_upstream_on_loopback_is_told_apart_by_its_port(
     session, gateway, upstream, plain, put_with, client
 ):
@@ -51,6 +51,7 @@ def test_an_unknown_ca_is_still_rejected(session, gateway, secure, put_with, cli
     assert result.returncode != 0 and "certific" in result.stderr.lower() and secure.requests == []
 
 
+@pytest.mark.matrix
 def test_python_clients_need_no_check_of_the_user(session, gateway, upstream, secure, authority, put_with):
     command = session(gateway, env={**PORTABLE, "SSL_CERT_FILE": authority.file})
     for client in PYTHON_CLIENTS:
@@ -58,12 +59,14 @@ def test_python_clients_need_no_check_of_the_user(session, gateway, upstream, se
     assert (credentials(upstream), credentials(secure)) == ([GATEWAYS] * 6, [OWN] * 3)
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "http.client"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_nested_exec_reaches_the_gateway(session, gateway, upstream, binaries, put_with, client):
     session(gateway, prefix=(binaries.ringfence, "exec", "--")).output(*put_with(client), FILE)
     assert credentials(upstream) == [GATEWAYS]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", [".wgetrc", "elsewhere"])
 def test_wget_keeps_the_user_s_settings_and_ca(
     session, gateway, upstream, secure, authority, home, put_with, name

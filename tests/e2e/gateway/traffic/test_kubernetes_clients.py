@@ -6,11 +6,12 @@ import sys
 import pytest
 
 from harness.gateway import Reply
-from harness.selection import first_in_ci
 
 from ..http_support import BEARER
 from ..transparent.support import FILES
 from .clients import GATEWAYS, OWN, credentials, python
+
+pytestmark = pytest.mark.matrix
 
 CONFIG_MAP = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "ops"}}
 KUBERNETES = f"""
@@ -25,7 +26,7 @@ Client(KubeConfig.from_env(service_account="none")).create(codecs.from_dict({CON
 """
 
 
-@pytest.fixture(params=first_in_ci("kubernetes", "lightkube"))
+@pytest.fixture(params=["kubernetes", "lightkube"])
 def create(request):
     return [sys.executable, "-c", KUBERNETES] if request.param == "kubernetes" else python(LIGHTKUBE)
 
@@ -55,7 +56,6 @@ def test_a_client_needs_no_kubeconfig(session, gateway, upstream, create):
     assert credentials(upstream) == [GATEWAYS]
 
 
-@pytest.mark.matrix
 def test_the_user_s_context_for_the_upstream_leads_to_the_gateway(
     session, gateway, upstream, authority, home, create
 ):
@@ -64,7 +64,7 @@ def test_the_user_s_context_for_the_upstream_leads_to_the_gateway(
     assert credentials(upstream) == [GATEWAYS]
 
 
-@pytest.mark.parametrize("env", first_in_ci({}, {"RINGFENCE_TEST_PORTABLE": "1"}), ids=["linux", "portable"])
+@pytest.mark.parametrize("env", [{}, {"RINGFENCE_TEST_PORTABLE": "1"}], ids=["linux", "portable"])
 def test_another_cluster_gets_the_user_s_credential(
     session, gateway, upstream, secure, authority, home, create, env
 ):

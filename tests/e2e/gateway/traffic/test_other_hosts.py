@@ -14,6 +14,8 @@ from ..real.support import program, run_client
 from ..transparent.support import FILES
 from .clients import GATEWAYS, credentials, python
 
+pytestmark = pytest.mark.matrix
+
 with_each_gateway = pytest.mark.parametrize("gateway", ["named", "loopback"], indirect=True)
 through_the_proxy = pytest.mark.parametrize("gateway", ["loopback"], indirect=True)
 
@@ -60,7 +62,6 @@ def compare(session, gateway, home):
     return run
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("gateway", "host"),
     [("named", "localhost"), ("named", "127.0.0.1"), ("loopback", "localhost")],
@@ -73,7 +74,6 @@ def test_a_closed_local_port_refuses_the_connection(compare, host):
     assert compare(sys.executable, "-c", ERRORS, url) == (0, "URLError\nConnectionError\nConnectError\n")
 
 
-@pytest.mark.matrix_except("https-loopback")
 @through_the_proxy
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_an_unreachable_host_fails_without_a_response(session, gateway, upstream, scheme):
@@ -87,7 +87,6 @@ def test_an_unreachable_host_fails_without_a_response(session, gateway, upstream
     assert (command.put(f"{upstream.url}/ops/files/a").status, command.process.stderr) == (200, "")
 
 
-@pytest.mark.matrix
 @with_each_gateway
 def test_a_loop_waits_until_a_server_listens(launch, gateway, home, tmp_path, cleanup):
     port = reserve_port()
@@ -100,7 +99,6 @@ def test_a_loop_waits_until_a_server_listens(launch, gateway, home, tmp_path, cl
     assert output(process) == "ready"
 
 
-@pytest.mark.matrix_except("loopback")
 @with_each_gateway
 def test_a_websocket_carries_messages(compare, tmp_path, cleanup):
     server = Process(python(ECHO_SERVER), tmp_path / "server")

@@ -54,6 +54,7 @@ def test_the_password_is_needed_if_the_system_cannot_name_the_user(session, gate
     assert command.put().status == 200
 
 
+@pytest.mark.matrix
 def test_the_password_of_another_exec_is_rejected(session, gateway, upstream):
     """A process that has outlived its `exec` must not write as the next run that gets the port."""
     command, other = session(gateway), proxy_of(session(gateway))
@@ -71,6 +72,7 @@ def test_another_user_cannot_use_the_proxy(session, gateway, upstream, plain):
     assert as_nobody(*put(PLAIN_FILE), "--proxy", command.env["HTTPS_PROXY"]).returncode == 0
 
 
+@pytest.mark.matrix
 @needs_root
 def test_another_user_is_not_mistaken_for_a_connection_from_the_same_port(session, gateway, upstream):
     command = session(gateway)
@@ -81,6 +83,7 @@ def test_another_user_is_not_mistaken_for_a_connection_from_the_same_port(sessio
     assert upstream.requests == []
 
 
+@pytest.mark.matrix
 @needs_root
 def test_another_user_is_not_mistaken_for_root_after_closing_the_connection(session, gateway, plain):
     """Linux lists a closed socket with the user ID 0."""

@@ -74,8 +74,8 @@ def puts(tenant):
     return [each["state"] for each in operations(tenant) if each["action"] == "put"]
 
 
-@pytest.mark.matrix_except("minio")
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "pyarrow-uri", "minio"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_client_writes_through_the_gateway(session, gateway, round_trip, moto, tenant, client):
     assert session(gateway).output(*round_trip(client, SITE)) == "hello"
     assert (stored(moto, tenant), puts(tenant)) == (["a"], ["succeeded"])
@@ -88,7 +88,8 @@ def test_the_store_s_own_address_leads_to_the_gateway(session, gateway, round_tr
     assert "outside_allowance" in command.process.stderr and stored(moto, tenant) == []
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "pyarrow-uri"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_another_store_is_reached_directly(session, make_gateway, upstream, round_trip, moto, tenant, client):
     command = session(make_gateway(s3_config(upstream.url), FILES), env={"AWS_ENDPOINT_URL": moto.url})
     assert command.output(*round_trip(client, moto.url)) == "hello"

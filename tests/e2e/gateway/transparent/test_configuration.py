@@ -71,6 +71,7 @@ ERRORS = {
 }
 
 
+@pytest.mark.matrix_except("credential header", "plaintext listener")
 @pytest.mark.parametrize(("config", "message"), ERRORS.values(), ids=ERRORS)
 def test_a_contradictory_setting_is_an_error(check, config, message):
     rejected = check(config, check=False)
@@ -108,6 +109,7 @@ DOUBTS = {
 }
 
 
+@pytest.mark.matrix_except("no settle_ms")
 @pytest.mark.parametrize(("config", "name", "advice", "corrected"), DOUBTS.values(), ids=DOUBTS)
 def test_a_doubtful_route_causes_a_warning_until_it_is_corrected(check, config, name, advice, corrected):
     [warning] = check(config).stderr.splitlines()

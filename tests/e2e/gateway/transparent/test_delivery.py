@@ -10,6 +10,7 @@ from ..http_support import is_replay, operation_id
 from .support import MIB
 
 
+@pytest.mark.matrix
 def test_a_response_that_a_dead_replica_did_not_finish_sending_is_not_delivered(make_site):
     site = make_site(replicas=2)
     client = site.client()
@@ -22,7 +23,7 @@ def test_a_response_that_a_dead_replica_did_not_finish_sending_is_not_delivered(
     assert (operation_id(retry), len(site.upstream.requests)) == (operation["id"], 1)
 
 
-@pytest.mark.matrix_except("spooled")
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [7 * MIB, 16 * MIB], ids=["in memory", "spooled"])
 def test_a_large_response_is_delivered_only_if_the_client_stays_until_its_end(site, client, size):
     site.upstream.script(Reply(201, b"x" * size), Reply(201, b"x" * size))

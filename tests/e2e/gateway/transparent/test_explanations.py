@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from harness import wait_until
 from harness.gateway import DROP, Reply
 
@@ -61,6 +63,7 @@ def test_a_stale_write_is_explained_with_the_write_that_came_first(site, client,
     assert_mentions(cli(site, "audit", "explain", operation["id"]), "canceled", "stale_version", *cause)
 
 
+@pytest.mark.matrix
 def test_a_write_that_timed_out_is_explained_with_the_holder(make_site):
     site = make_site(top="limits.wait_ms = 100")
     holder, client = site.client(name="migration"), site.client()
@@ -75,6 +78,7 @@ def test_a_write_that_timed_out_is_explained_with_the_holder(make_site):
         assert_mentions(line(resource, f"rejected: {operation['id']}"), *cause)
 
 
+@pytest.mark.matrix
 def test_a_settling_write_and_the_one_behind_it_are_shown(make_site, background):
     site = make_site("settle_ms = 600000")
     client, other = site.client(), site.client()
@@ -123,6 +127,7 @@ def test_audit_explain_finds_the_claim_and_the_receipt_of_a_write(site, client):
     assert len(explained["receipts"]) == 1
 
 
+@pytest.mark.matrix
 def test_reconcile_reports_only_the_write_that_has_no_receipt(make_site, tenant):
     site = make_site()
     tenant.set_rules({"scope": site.id("/files/gated"), "approval": "per_operation"})

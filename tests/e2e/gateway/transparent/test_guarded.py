@@ -62,6 +62,7 @@ def test_runs_without_leases_or_keys_write_in_turn(connect, service, tenant):
     assert service.get(PATH).headers["etag"] == '"3"'
 
 
+@pytest.mark.matrix
 def test_the_guard_deduplicates_a_resend_so_the_next_write_need_not_wait(connect, service, tenant, upstream):
     replays = []
 

@@ -16,9 +16,8 @@ def log_index(cluster):
     return int(cluster.operator.call("GET", "/v1/cluster")["revision"].rsplit("-", 1)[1])
 
 
-@pytest.mark.parametrize(
-    "has_key", [False, pytest.param(True, marks=pytest.mark.matrix)], ids=["keyless", "keyed"]
-)
+@pytest.mark.matrix
+@pytest.mark.parametrize("has_key", [False, True], ids=["keyless", "keyed"])
 def test_a_write_to_a_free_resource_takes_two_log_entries(make_cluster, make_site, has_key):
     cluster, count = make_cluster(1), 30
     client = make_site(tenant=Tenant(cluster)).client()
@@ -30,6 +29,7 @@ def test_a_write_to_a_free_resource_takes_two_log_entries(make_cluster, make_sit
     assert 2 * count <= log_index(cluster) - before < 2.5 * count
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("runs", [5, pytest.param(20, marks=pytest.mark.long)])
 def test_concurrent_runs_lose_no_increment_of_one_counter(site, background, runs):
     counter = [b"0"]

@@ -97,6 +97,7 @@ def test_an_upload_is_rejected_if_the_spool_directory_cannot_be_written(make_sit
     assert result(client.put("/files/a", UPLOAD)) == 200
 
 
+@pytest.mark.matrix
 def test_a_gateway_does_not_start_without_its_spool_directory(make_gateway, upstream):
     with pytest.raises(AssertionError, match=r"the gateway exited: .*`spool_dir`"):
         make_gateway(api_config(upstream.url, top='spool_dir = "missing"'), FILES)

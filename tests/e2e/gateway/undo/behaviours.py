@@ -12,6 +12,7 @@ from .stores import Store, is_change
 
 
 class EveryStore:
+    @pytest.mark.matrix
     def test_a_run_is_undone_once_and_the_undo_can_be_undone(self, site: Site, store: Store) -> None:
         names = ("replaced", "deleted", "recreated", "created", "temporary")
         store.set(replaced="one", deleted="two", recreated="three")

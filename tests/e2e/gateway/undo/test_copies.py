@@ -42,6 +42,7 @@ def test_recording_is_opt_in_and_costs_one_read(make_site, store, records):
     assert ("record_earlier_states" in undo.text) != records
 
 
+@pytest.mark.matrix
 def test_an_object_without_a_copy_is_still_written(site, store):
     largest = bytes(range(256)) * (COPY_LIMIT_BYTES // 256)
     old = {"empty": b"", "fits": largest, "large": largest + b"x", "secret": SECRETS["docs.secret"].encode()}

@@ -18,6 +18,7 @@ class TestDocuments(EveryStore):
     pass
 
 
+@pytest.mark.matrix
 def test_the_text_has_each_verdict_with_its_diff_or_reason(site, store):
     store.set(a="same\nold\n", c="old")
     with site.run() as bad:
@@ -66,6 +67,7 @@ def test_an_active_run_must_be_revoked_first(site, store, tenant):
     assert store.read("a") is None
 
 
+@pytest.mark.matrix
 def test_scopes_limit_the_undo_and_its_exit_code(site, store):
     with site.run() as bad:
         bad.set(a="bad", ab="bad", b="bad")
@@ -77,6 +79,7 @@ def test_scopes_limit_the_undo_and_its_exit_code(site, store):
     site.apply(bad.id, code=1)
 
 
+@pytest.mark.matrix
 def test_a_later_write_of_equal_content_is_kept(site, store):
     bad = site.ran(a="same")
     site.ran("rival", a="same")
@@ -84,6 +87,7 @@ def test_a_later_write_of_equal_content_is_kept(site, store):
     assert store.read("a") == "same"
 
 
+@pytest.mark.matrix
 def test_failed_writes_are_neither_undone_nor_later_work(site, store):
     with site.run() as bad, site.run("rival") as rival:
         bad.set(a="bad")
@@ -121,6 +125,7 @@ def test_a_write_that_bypassed_the_gateway_is_listed(site):
     assert site.apply(bad.id, code=1).verdicts == {"prod-eu": "irreversible"}
 
 
+@pytest.mark.matrix
 def test_a_failed_command_is_listed_because_it_may_have_done_a_part(site, tenant):
     output(site.cli("exec", "--scope", "release/prod=deploy", "--once", "first", "--", "false"), 1)
     [operation] = tenant.auditor.items("/v1/operations", state="failed")
@@ -160,6 +165,7 @@ def test_the_object_decides_about_a_settled_unknown_write(make_site, store, tena
     assert store.values(*faults) == ["old", "old", "theirs"]
 
 
+@pytest.mark.matrix
 def test_an_undo_whose_command_was_killed_can_be_repeated(site, store):
     names = [f"n{number}" for number in range(40)]
     store.set(**dict.fromkeys(names, "old"))

@@ -64,6 +64,7 @@ def test_one_push_of_several_branches_and_tags_is_undone(pushed, store, tenant, 
     assert git(store, "show-ref") == before
 
 
+@pytest.mark.matrix
 def test_a_protected_main_gets_a_revert_command_that_works(pushed, store, tenant):
     tenant.set_rules({"scope": f"{store.prefix}/main", "when": ["force", "delete"], "deny": True})
     site, bad = pushed("git change a; git push; git change b; git push origin main main:topic")

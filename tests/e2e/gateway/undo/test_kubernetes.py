@@ -95,6 +95,7 @@ def test_a_container_that_another_writer_added_survives(site, store):
     assert [each["image"] for each in found] == ["theirs", "images.test/web:v1"]
 
 
+@pytest.mark.matrix
 def test_only_the_run_s_own_objects_with_generated_names_are_deleted(site, store):
     body, collection = {"metadata": {"generateName": "job-"}}, f"{store.core}/configmaps"
     with site.run() as bad, site.run("rival") as rival:

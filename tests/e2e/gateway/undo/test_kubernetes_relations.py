@@ -149,6 +149,7 @@ def test_a_new_owner_is_deleted_only_if_its_dependent_is_released(site, store, p
     assert store.state().keys() == {WEB, OLD, "secrets/password"} and undo.held == {"web"}
 
 
+@pytest.mark.matrix
 def test_a_restored_object_is_linked_to_its_restored_owner(site, store, person, bad_run):
     person.create(OLD, owned_by(person.create(WEB, spec=workload("web", OLD))), data=DATA)
     original = store.state()
@@ -462,6 +463,7 @@ def test_the_lost_metrics_of_an_autoscaler_are_reported(site, store, person, ver
     assert ("metrics" in lost) == (store.find(address)["spec"] != original) == bool(code)
 
 
+@pytest.mark.matrix
 def test_restored_fields_return_to_their_managers(site, store, bad_run):
     def apply(manager, key, value):
         body = manifest("ConfigMap", "old", data={key: value})

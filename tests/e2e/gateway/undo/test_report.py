@@ -12,6 +12,7 @@ from ..presets.exec_support import output
 from .stores import COPY_LIMIT_BYTES
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("count", [4, pytest.param(500, marks=pytest.mark.long)])
 def test_a_long_plan_is_summarized_and_ends_with_the_lost_objects(make_site, store, count):
     site, names = make_site(store, unseen_changes="warn"), [f"n{number}" for number in range(count)]

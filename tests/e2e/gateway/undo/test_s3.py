@@ -52,6 +52,7 @@ def upload_in_parts(run, path, content):
     run.send("POST", f"{path}?uploadId={upload_id}", body.encode())
 
 
+@pytest.mark.matrix
 def test_batches_copies_and_multipart_uploads_are_undone(site, store):
     odd = "dir/Zoë 100%+a?b"
     names = ["a", "b", odd, f"{odd}2", "parts", "source", "copy", "grown"]
@@ -69,6 +70,7 @@ def test_batches_copies_and_multipart_uploads_are_undone(site, store):
     site.apply(bad.id)
 
 
+@pytest.mark.matrix
 def test_metadata_and_encoded_content_are_restored(site, store):
     content = gzip.compress(b"a,b\n")
     settings = {
@@ -182,6 +184,7 @@ def test_the_tags_of_a_later_run_are_kept(site, store):
     assert store.values("own", "shared") == ["old", "bad"]
 
 
+@pytest.mark.matrix
 @unversioned
 def test_what_has_no_copy_is_reported(site, store, cleanup):
     store.set(large=LARGE, configured="old")

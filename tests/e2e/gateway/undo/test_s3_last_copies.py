@@ -7,8 +7,6 @@ from itertools import pairwise
 
 import pytest
 
-from harness.selection import first_in_ci
-
 from ..collisions.runner import succeeded
 from ..collisions.s3_store import Moto
 from ..effects.support import held
@@ -77,7 +75,8 @@ def test_a_moved_object_is_deleted_only_once_its_source_is_back(site, store):
     assert store.values("old", "middle", "new") == ["precious", None, None]
 
 
-@pytest.mark.parametrize("source", first_in_ci(None, "changed", LARGE), ids=["gone", "changed", "same"])
+@pytest.mark.matrix
+@pytest.mark.parametrize("source", [None, "changed", LARGE], ids=["gone", "changed", "same"])
 def test_a_copy_stays_unless_its_source_has_the_same_content(site, store, source):
     store.set(old=LARGE)
     run, stays = copied(site, "old", "new", "newer"), source != LARGE
@@ -128,6 +127,7 @@ def test_without_a_terminal_only_a_whole_undo_is_applied(site, store):
     assert store.values("data", "manifest") == ["old", "old"]
 
 
+@pytest.mark.matrix
 def test_a_terminal_is_asked_only_before_a_partial_undo(site, store):
     store.set(page="old", script=LARGE)
     terminal = site.terminal()

@@ -49,6 +49,7 @@ def test_a_terminal_is_asked(project, reply, expected):
     assert recording(project) == expected
 
 
+@pytest.mark.matrix
 def test_a_write_to_the_sample_store_is_undone_without_any_setup(project):
     project.up("--nodes 1 --sample")
     note = f"{CURL} https://notes.test/plan"

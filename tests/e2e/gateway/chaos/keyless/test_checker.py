@@ -2,12 +2,11 @@
 
 import pytest
 
-from harness.selection import first_in_ci
-
 from .checker import COUNTER, FAULT_EVENTS, JOURNAL, OUTSIDER, TICKETS, unexercised
 
+pytestmark = pytest.mark.matrix
 
-@pytest.mark.matrix
+
 def test_run_without_faults_is_rejected(make_scenario):
     scenario = make_scenario()
     for _ in range(5):
@@ -19,7 +18,6 @@ def test_run_without_faults_is_rejected(make_scenario):
     assert set(FAULT_EVENTS) & set(unexercised(scenario.events))
 
 
-@pytest.mark.matrix
 def test_route_without_the_stale_check_is_detected(make_scenario):
     scenario = make_scenario(stale_check=False)
     with scenario.held("before write", COUNTER):
@@ -27,7 +25,7 @@ def test_route_without_the_stale_check_is_detected(make_scenario):
     assert "lost update" in scenario.finish()
 
 
-@pytest.mark.parametrize("etag", first_in_ci("compare", ""), ids=["no pin", "no check"])
+@pytest.mark.parametrize("etag", ["compare", ""], ids=["no pin", "no check"])
 def test_route_that_overwrites_an_outside_writer_is_detected(make_scenario, etag):
     scenario = make_scenario(etag=etag)
     # The held write is harmless if it times out.
@@ -44,7 +42,6 @@ def test_proxy_that_resends_a_create_is_detected(make_scenario):
     assert "duplicate" in scenario.finish()
 
 
-@pytest.mark.matrix
 def test_settle_time_that_is_too_short_is_detected(make_scenario):
     scenario = make_scenario(settle_ms=1)
     for _ in range(3):

@@ -5,11 +5,12 @@ import json
 import pytest
 
 from harness import wait_until
-from harness.selection import in_ci
 
 from ...presets.github_stripe_support import approve, deny, operations
 from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, rejection, text
 from .servers import filesystem, with_settings
+
+pytestmark = pytest.mark.matrix
 
 
 @pytest.fixture
@@ -33,8 +34,8 @@ def pending(tenant):
     return approval
 
 
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
+@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_call_is_held_with_progress_until_it_is_approved(
     make_gateway, config, agent, tenant, plan, edit, background, client, transport
 ):
@@ -53,8 +54,7 @@ def test_a_call_is_held_with_progress_until_it_is_approved(
     assert plan.read_text() == "first\nsecond\n"
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
+@pytest.mark.parametrize("transport", TRANSPORTS)
 def test_a_denied_call_returns_the_reason(
     make_gateway, config, agent, tenant, plan, edit, background, transport
 ):
@@ -65,8 +65,7 @@ def test_a_denied_call_returns_the_reason(
     assert plan.read_text() == "first\n"
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
+@pytest.mark.parametrize("transport", TRANSPORTS)
 def test_a_late_approval_applies_when_the_model_calls_again(
     make_gateway, config, agent, tenant, plan, edit, transport
 ):
@@ -82,9 +81,8 @@ def test_a_late_approval_applies_when_the_model_calls_again(
     assert operations(tenant) == [("notes/all", "edit_file", "succeeded")]
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
-@pytest.mark.parametrize("client", in_ci(["python-old", "typescript2-new"], "python-old"))
+@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("client", ["python-old", "typescript2-new"])
 def test_a_host_that_times_out_on_a_held_call_needs_one_approval(
     make_gateway, config, agent, tenant, plan, edit, client, transport
 ):

@@ -6,11 +6,12 @@ from contextlib import closing, suppress
 import pytest
 
 from harness.gateway import Reply
-from harness.selection import in_ci
 
 from ...faults.comparison import Outcome, compare
 from ...faults.injector import NETWORK_FAULTS, Fault, Injector, error, matching
 from .hosts import TIMEOUT_S, CallError, Endpoint
+
+pytestmark = pytest.mark.matrix
 
 STALL_S = 2
 
@@ -41,7 +42,7 @@ SETUPS = [
 ]
 
 
-@pytest.fixture(params=in_ci(SETUPS, SETUPS[0]))
+@pytest.fixture(params=SETUPS)
 def both_ways(request, make_mock, make_site, connect, agent, cleanup):
     """Return the outcomes of a call with a fault, directly and through the gateway."""
     client, transport = request.param.split()
@@ -78,14 +79,13 @@ def both_ways(request, make_mock, make_site, connect, agent, cleanup):
     return run
 
 
-@pytest.mark.matrix
 def test_an_equal_call_after_a_tools_error_needs_a_new_slot(both_ways):
     """A tool can report an error after its effect."""
     direct, fenced = both_ways("write", TOOL_ERROR, True)
     assert (direct.effects, fenced.effects) == (1, 0) and "call it with a new slot" in fenced.output
 
 
-@pytest.mark.parametrize("name", in_ci(FAULTS, "lost-response"))
+@pytest.mark.parametrize("name", FAULTS)
 def test_a_write_is_never_worse_than_directly(both_ways, name):
     """The official clients never retry a call. Here the model does, unless the first send may still land."""
     fault = FAULTS[name]
@@ -95,7 +95,6 @@ def test_a_write_is_never_worse_than_directly(both_ways, name):
     assert (fenced.effects, fenced.succeeded) == (int(is_repeated), name in REJECTIONS)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["lost-response", "503"])
 def test_a_read_recovers_as_it_does_directly(both_ways, name):
     direct, fenced = both_ways("read", FAULTS[name], True)

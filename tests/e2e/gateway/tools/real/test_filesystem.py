@@ -7,11 +7,12 @@ import pytest
 
 from approvals.rules.tenant import Run
 from harness import wait_until
-from harness.selection import in_ci
 
 from ...presets.github_stripe_support import operations
 from .hosts import CLIENTS, TRANSPORTS, Endpoint, rejection, text
 from .servers import filesystem, installed, package, with_settings
+
+pytestmark = pytest.mark.matrix
 
 EDITS = 40
 
@@ -58,13 +59,12 @@ def make_stale(reader, writer, file):
     writer.succeed("write_file", path=str(file), content="theirs\n")
 
 
-@pytest.mark.matrix
 def test_two_direct_servers_lose_edits(connect, notes, background):
     hosts = [connect(Endpoint(command=filesystem(notes))) for _ in range(2)]
     assert any(len(edit_concurrently(background, hosts, notes / "plan.txt")) < EDITS for _ in range(20))
 
 
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
+@pytest.mark.parametrize("transport", TRANSPORTS)
 def test_edits_through_two_replicas_are_all_kept(
     make_gateway, config, agent, tenant, notes, background, transport
 ):
@@ -74,13 +74,11 @@ def test_edits_through_two_replicas_are_all_kept(
     assert operations(tenant) == [("notes/all", "edit_file", "succeeded")] * EDITS
 
 
-@pytest.mark.matrix
 def test_parallel_edits_of_one_host_are_all_kept(make_gateway, config, agent, notes, background):
     host = agent(make_gateway(config), "notes", "typescript1-old", "stdio")
     assert edit_concurrently(background, [host, host], notes / "plan.txt") == list(range(EDITS))
 
 
-@pytest.mark.matrix
 def test_a_direct_stale_write_overwrites_the_other_agent(connect, notes):
     reader, writer = (connect(Endpoint(command=filesystem(notes))) for _ in range(2))
     make_stale(reader, writer, notes / "plan.txt")
@@ -88,9 +86,8 @@ def test_a_direct_stale_write_overwrites_the_other_agent(connect, notes):
     assert (notes / "plan.txt").read_text() == "mine\n"
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
+@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_stale_write_is_rejected_with_advice_to_read_again(
     make_gateway, config, agent, notes, client, transport
 ):
@@ -106,7 +103,6 @@ def test_a_stale_write_is_rejected_with_advice_to_read_again(
     assert plan.read_text() == "mine\n"
 
 
-@pytest.mark.matrix
 def test_only_reading_the_same_file_clears_a_stale_read(pair, notes):
     reader, plan, other = pair[0], notes / "plan.txt", notes / "other.txt"
     make_stale(*pair, plan)
@@ -131,7 +127,7 @@ def test_only_reading_the_same_file_clears_a_stale_read(pair, notes):
     reader.succeed("write_file", path=str(plan), content="mine\n")
 
 
-@pytest.mark.parametrize("spelled_by", in_ci(["reader", "writer"], "writer"))
+@pytest.mark.parametrize("spelled_by", ["reader", "writer"])
 def test_another_spelling_of_the_path_is_still_stale(pair, notes, spelled_by):
     (reader, writer), plan = pair, notes / "plan.txt"
     (notes / "sub").mkdir()
@@ -156,9 +152,8 @@ def test_a_file_that_was_moved_away_can_be_created_after_a_read_finds_it_absent(
     assert (plan.read_text(), (notes / "moved.txt").read_text()) == ("mine\n", "first\n")
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "python-old"))
+@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_repeated_slot_takes_effect_once(make_gateway, config, agent, tenant, notes, client, transport):
     run, plan = Run(tenant), notes / "plan.txt"
     host, resumed = (agent(make_gateway(config), "notes", client, transport, run) for _ in range(2))
@@ -173,7 +168,6 @@ def test_a_repeated_slot_takes_effect_once(make_gateway, config, agent, tenant, 
     assert plan.read_text() == "a\na\nEND\n"
 
 
-@pytest.mark.matrix
 def test_a_failed_edit_blocks_nothing(pair, tenant, notes):
     plan = notes / "plan.txt"
     failed = pair[0].call("edit_file", insertion(plan, "a"))
@@ -182,7 +176,6 @@ def test_a_failed_edit_blocks_nothing(pair, tenant, notes):
     assert [state for _, _, state in operations(tenant)] == ["failed", "succeeded"]
 
 
-@pytest.mark.matrix
 def test_a_changed_description_disables_the_tool_until_the_operator_accepts_it(
     make_gateway, draft, agent, binaries, notes, tmp_path
 ):

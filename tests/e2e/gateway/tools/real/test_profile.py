@@ -5,7 +5,6 @@ import json
 import pytest
 
 from harness import Api, wait_until
-from harness.selection import in_ci
 
 from .hosts import CLIENTS, Endpoint, rejection
 from .servers import combined, filesystem
@@ -44,7 +43,8 @@ def profile(start, draft, notes):
     return start(draft("notes", filesystem(notes)))
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("client", CLIENTS)
 def test_a_host_gets_only_the_upstreams_tools_and_a_run_that_ends_with_it(profile, connect, notes, client):
     host = connect(profile.entry(), client)
     assert host.tools().keys() == connect(Endpoint(command=filesystem(notes))).tools().keys()

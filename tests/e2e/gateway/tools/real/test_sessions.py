@@ -2,11 +2,11 @@
 
 import pytest
 
-from harness.selection import first_in_ci
-
 from ..support import tool_table
 from .hosts import Endpoint
 from .servers import command_setting, everything, serve_everything
+
+pytestmark = pytest.mark.matrix
 
 TOGGLE = "toggle-subscriber-updates"
 
@@ -15,7 +15,7 @@ def toggles(first, second):
     return [host.succeed(TOGGLE).split()[0] for host in (first, second, first, second)]
 
 
-@pytest.mark.parametrize("transport", first_in_ci("http", "stdio"))
+@pytest.mark.parametrize("transport", ["http", "stdio"])
 def test_two_agents_have_separate_state_as_without_the_gateway(
     make_gateway, connect, agent, spawn, transport
 ):
