@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from harness import REPOSITORY
+from harness.selection import in_ci
 
 FIXTURES = REPOSITORY / "tests/fixtures"
 
@@ -65,6 +66,12 @@ def since(version: str) -> pytest.MarkDecorator:
 def matrix_since(version: str) -> pytest.MarkDecorator:
     """Like `since`, but only the newest release is tested on every commit."""
     return _matrix(releases_since(version))
+
+
+def oldest_and_newest(name: str) -> pytest.MarkDecorator:
+    """Test the releases that have this file: the oldest and the newest on every commit."""
+    releases = [release for release in RELEASES if release.path(name).exists()]
+    return pytest.mark.parametrize("release", in_ci(releases, releases[0], releases[-1]), ids=str)
 
 
 def matrix_with(name: str) -> pytest.MarkDecorator:

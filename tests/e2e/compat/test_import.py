@@ -11,7 +11,7 @@ from ringfence.fingerprint import fingerprint
 from harness import REPOSITORY, Api
 from harness.api import HTTP
 
-from .releases import matrix_with, only
+from .releases import oldest_and_newest, only
 from .sdks import SDKS, run_agent
 
 LAST_WITH_STORES = "0.1.9"
@@ -39,7 +39,7 @@ def cluster(stored, expected):
     return stored
 
 
-@matrix_with("python-intents.tar.xz")
+@oldest_and_newest("python-intents.tar.xz")
 @pytest.mark.parametrize("sdk", SDKS)
 def test_imported_slots_replay_in_the_current_sdk(sdk, cluster, token, release, tmp_path):
     store = release.unpack(f"{sdk}-intents.tar.xz", tmp_path) / "store"
@@ -133,7 +133,7 @@ def test_slot_with_an_enum_is_found_under_the_name_that_its_store_had(cluster, t
         assert [refund(order, Reason.LATE) for order in (7, 8)] == ["stored", "new"]
 
 
-@matrix_with("mcp-gateway-intents.tar.xz")
+@oldest_and_newest("mcp-gateway-intents.tar.xz")
 def test_tasks_of_the_rust_agent_are_listed(opened, token, release, tmp_path):
     notebook = release.unpack("notebook.tar.xz", tmp_path) / "notebook"
     outcomes = run_import(opened, token, notebook)

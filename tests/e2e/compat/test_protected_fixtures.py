@@ -9,7 +9,7 @@ from guard.protected_tables.support import OK, edit, request, version, write
 from guard.sql.support import judge
 
 from .dumps import as_left_by, restore_dump
-from .releases import matrix_since
+from .releases import matrix_since, oldest_and_newest
 from .state import assert_preserved
 
 
@@ -26,7 +26,7 @@ def db(postgres, release):
         yield db
 
 
-@matrix_since("0.1.5")
+@oldest_and_newest("protected.sql.xz")
 def test_versions_keys_and_checks_are_kept(db, written, release):
     versions = written["versions"]
     if release.level < 17:
@@ -74,6 +74,7 @@ def test_unprotect_removes_the_triggers_of_the_release(db):
     assert not db.execute(triggers).fetchall()
 
 
+@pytest.mark.matrix
 @matrix_since("0.2.0")
 def test_a_rejection_names_the_writers_and_columns_of_old_change_records(db, written):
     old, handler = written["changes"], "UPDATE products SET stock = 4; INSERT INTO visits VALUES ('/')"

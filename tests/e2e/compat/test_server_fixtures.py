@@ -16,7 +16,7 @@ from .clock import SOON_AFTER_S, backdated
 from .freezes import Freezes
 from .levels import HOLD, MIN_SERVED_LEVEL, levels, wait_level_raised
 from .names import Names
-from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, only, since
+from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, oldest_and_newest, only, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
 from .webhooks import send_webhooks
@@ -64,6 +64,7 @@ def assert_export_is_readable(binaries, directory):
     assert_preserved([json.loads(line) for line in old], [json.loads(line) for line in new])
 
 
+@oldest_and_newest("node.tar.xz")
 def test_the_log_replays_to_the_same_state_and_journal(stored, expected, release):
     node = stored.nodes[0]
     node.config[HOLD] = PREVIOUS.level
@@ -118,7 +119,7 @@ def test_the_audit_journal_continues_the_old_chain(opened, expected):
     assert_chain_continues(opened, expected["audit_head"])
 
 
-@matrix_with("compressed.tar.xz")
+@oldest_and_newest("compressed.tar.xz")
 def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     cluster = unpack_node("compressed.tar.xz")
     for journal in ("audit", "archive"):
@@ -133,7 +134,7 @@ def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     assert_chain_continues(cluster, expected["audit_head"])
 
 
-@matrix_since("0.1.1")
+@oldest_and_newest("feature-reads.json.xz")
 def test_sessions_freezes_and_held_runs_are_kept(recent, release):
     for read in release.read_json("feature-reads.json.xz"):
         response = Api(recent.urls, read["token"]).send("GET", read["path"])
@@ -194,6 +195,7 @@ def test_an_audit_export_verifies_and_decrypts(binaries, tmp_path, release):
     assert_export_is_readable(binaries, release.unpack("audit-export.tar.xz", tmp_path))
 
 
+@pytest.mark.matrix
 @matrix_since("0.1.0")
 def test_a_head_of_another_journal_is_named_as_such(binaries, tmp_path, release, make_cluster):
     export, head = release.unpack("audit-export.tar.xz", tmp_path) / "export.jsonl", tmp_path / "other.json"

@@ -42,6 +42,7 @@ def test_listed_failure_is_accepted():
     assert problems([PASSED, Result("pay", "Client has no attribute 'pay'")], [LISTED]) == []
 
 
+@pytest.mark.matrix
 def test_pytest_reports_failed_tests_and_fixtures(tmp_path):
     (tree := tmp_path / "tree").mkdir()
     (tree / "a.py").write_text(TESTS)

@@ -25,6 +25,7 @@ def test_outcome_cannot_be_changed(evicted):
     assert outcome(run.send("POST", path, failed)) == (409, "invalid_transition")
 
 
+@pytest.mark.matrix
 def test_keys_of_other_tenants_and_business_keys_of_canceled_operations_are_free(evicted):
     evicted.node.start()
     assert (
@@ -62,6 +63,7 @@ def test_index_is_rebuilt_without_missing_a_key(evicted, damage):
     evicted.assert_calls_replay(node)
 
 
+@pytest.mark.matrix
 def test_node_that_joins_by_snapshot_or_loses_its_archive_finds_operations(evicted):
     evicted.node.start().wait_ready()
     joined = evicted.cluster.add_member()

@@ -73,6 +73,7 @@ def test_restore_from_a_data_directory_keeps_permanent_keys(evicted):
     evicted.assert_retained(node.start())
 
 
+@pytest.mark.matrix
 def test_restore_from_a_data_directory_keeps_results_and_leaves_it_unchanged(history):
     def contents():
         return {file: hash(file.read_bytes()) for file in history.node.data_dir.rglob("*") if file.is_file()}
@@ -83,6 +84,7 @@ def test_restore_from_a_data_directory_keeps_results_and_leaves_it_unchanged(his
     history.assert_retained(node.start())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("encrypted", [True, False])
 def test_restore_by_node_id_uses_the_given_audit_key(cached, encrypted):
     node = cached.cluster.new_node()
@@ -118,6 +120,7 @@ unrestorable = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.matrix
 @unrestorable
 def test_unrestorable_archive_is_a_warning_if_no_key_is_lost(cached, cause):
     node = cached.cluster.new_node()
@@ -140,6 +143,7 @@ def test_unrestorable_archive_is_an_error_if_keys_would_be_lost(evicted, cause):
     assert claim_again(evicted, node.start()) == 201
 
 
+@pytest.mark.matrix
 def test_truncated_or_corrupt_backup_is_rejected_and_the_restore_can_be_retried(history, tmp_path):
     backup, damaged, node = back_up(history, history.node), tmp_path / "damaged", history.cluster.new_node()
     content = backup.read_bytes()

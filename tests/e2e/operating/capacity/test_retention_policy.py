@@ -1,5 +1,7 @@
 """The policy setting `operation_retention_days`."""
 
+import pytest
+
 from harness.api import HTTP
 
 FIELD = "operation_retention_days"
@@ -27,6 +29,7 @@ def test_setting_is_per_tenant_durable_and_omitted_unless_set(make_cluster):
     assert FIELD not in admin.call("GET", "/v1/policies")
 
 
+@pytest.mark.matrix
 def test_invalid_values_are_rejected_by_the_node_and_offline(make_cluster, binaries, tmp_path):
     admin, file = make_cluster(1).role("admin"), tmp_path / "policy.yaml"
     for days in (0, 366, -1, 1.5, "week", 2**32):

@@ -3,6 +3,7 @@
 import pytest
 
 
+@pytest.mark.matrix_except("manual")
 @pytest.mark.parametrize(("size", "flags"), [(1, ["--bootstrap"]), (3, [])], ids=["manual", "automatic"])
 def test_a_new_cluster_needs_an_audit_key(make_cluster, size, flags):
     nodes = make_cluster(size, start=False, config={"cluster.auto_bootstrap": not flags}).nodes

@@ -3,18 +3,20 @@
 from .files import contents
 
 
-def test_the_newest_backups_and_other_files_are_kept(deployment, tmp_path):
+def test_the_newest_backups_and_other_files_are_kept(make_deployment, tmp_path):
+    deployment = make_deployment(size=1).start()
+    (backups := tmp_path / "backups").mkdir()
     others = {"notes.txt", "monday.backup", "ringfence-before-upgrade.backup"}
     for name in others:
-        (tmp_path / name).write_text("keep")
+        (backups / name).write_text("keep")
     written = []
     for _ in range(3):
-        deployment.cli("cluster", "backup", tmp_path, "--keep", 2)
-        [new] = contents(tmp_path).keys() - others - set(written)
+        deployment.cli("cluster", "backup", backups, "--keep", 2)
+        [new] = contents(backups).keys() - others - set(written)
         written.append(new)
-    assert contents(tmp_path).keys() == {*others, *written[1:]}
+    assert contents(backups).keys() == {*others, *written[1:]}
 
-    before = contents(tmp_path)
+    before = contents(backups)
     for options in [["--keep", 0], ["--keep", 1, "--token", "not-the-operator-token"]]:
-        assert deployment.cli("cluster", "backup", tmp_path, *options, check=False).returncode != 0
-        assert contents(tmp_path) == before
+        assert deployment.cli("cluster", "backup", backups, *options, check=False).returncode != 0
+        assert contents(backups) == before

@@ -55,6 +55,7 @@ def test_a_healthy_cluster(deployment, profile):
     assert set(re.findall(r"(?m)^(?:OK|WARN) +(\w+)", text)) == CHECKS - {"deployment"}
 
 
+@pytest.mark.matrix
 def test_a_node_down_and_then_no_quorum(make_deployment):
     deployment = make_deployment().start(SLOW_TIMERS_ENV)
     _, second, third = deployment.nodes
@@ -74,6 +75,7 @@ def test_a_node_down_and_then_no_quorum(make_deployment):
     assert problems(deployment)["reachability"]["status"] == "fail"
 
 
+@pytest.mark.matrix
 def test_a_sole_voter_with_an_expiring_certificate_and_a_held_level(make_deployment):
     deployment = make_deployment("--days", 10, size=1).start({"RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL": "16"})
     found = problems(deployment)
@@ -88,6 +90,7 @@ def test_a_sole_voter_with_an_expiring_certificate_and_a_held_level(make_deploym
     wait_until("the warning clears", lambda: "certificates" not in problems(deployment))
 
 
+@pytest.mark.matrix
 def test_a_wrong_ca(deployment, make_deployment):
     finding = problems(deployment, "--ca-file", make_deployment().client / "ca.pem")["reachability"]
     assert finding["status"] == "fail" and "CA" in finding["message"] + finding["next"]

@@ -6,11 +6,13 @@ import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import pytest
 import requests
 
 CACHE_SECONDS = 1
 
 
+@pytest.mark.matrix
 def test_a_cached_failure_is_not_reported(make_cluster, binaries):
     cluster = make_cluster(1)
     headers = cluster.operator.headers

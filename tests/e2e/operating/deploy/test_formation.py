@@ -131,6 +131,7 @@ def test_a_restored_node_keeps_the_cluster_id(make_deployment, tmp_path):
     assert deployment.wait_ready().jwks()["cluster"] == cluster_id
 
 
+@pytest.mark.matrix
 def test_an_expired_certificate_stops_the_start_until_it_is_renewed(make_deployment):
     deployment = make_deployment(size=1)
     [node] = deployment.nodes
@@ -143,6 +144,7 @@ def test_an_expired_certificate_stops_the_start_until_it_is_renewed(make_deploym
     deployment.start()
 
 
+@pytest.mark.matrix
 def test_a_node_from_another_init_is_reported(make_deployment):
     deployment, other = make_deployment(size=2), make_deployment(size=2)
     first, second = deployment.nodes

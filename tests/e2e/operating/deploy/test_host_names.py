@@ -42,6 +42,7 @@ def test_a_name_that_does_not_resolve(network):
     assert "DNS" in finding["next"]
 
 
+@pytest.mark.matrix
 def test_a_name_that_the_certificate_lacks(network):
     deploy(network, "a.example", "b.example")
     address = network.addresses["a.example"]

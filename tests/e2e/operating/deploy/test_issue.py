@@ -63,6 +63,7 @@ def test_renewal_replaces_only_the_certificate_and_key(make_deployment):
     assert mode(file.with_name("node-key.pem")) == 0o600
 
 
+@pytest.mark.matrix
 def test_a_renewed_certificate_is_served_without_a_restart(deployment):
     node = deployment.nodes[1]
     deployment.issue("--node", f"{node.argument},other.example", "--renew")

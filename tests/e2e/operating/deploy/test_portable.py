@@ -6,6 +6,7 @@ import signal
 import pytest
 
 from harness import wait_until
+from harness.selection import first_in_ci
 from leases.holders.fixtures import cluster, tenant
 from leases.holders.test_lease_exec import (
     SCOPE,
@@ -36,7 +37,7 @@ def spawn(spawn):
     return lambda *command, env, **options: spawn(*command, env=env | PORTABLE, **options)
 
 
-@pytest.mark.parametrize("prelude", ["", "trap '' TERM;"])
+@pytest.mark.parametrize("prelude", first_in_ci("", "trap '' TERM;"))
 def test_a_background_child_does_not_outlive_the_command(prelude, tenant, execute, tmp_path):
     done = tmp_path / "done"
     script = f"{prelude} sleep 600 & echo $!; until test -e {done}; do sleep 0.05; done; exit 5"
@@ -47,6 +48,7 @@ def test_a_background_child_does_not_outlive_the_command(prelude, tenant, execut
     assert tenant.leases() == []
 
 
+@pytest.mark.matrix
 def test_nohup_keeps_the_command_running(binaries, tenant, spawn, cleanup):
     script = "trap 'exit 42' USR1; sleep 600 & echo $$ $!; wait"
     command = ["nohup", binaries.ringfence, "lease", "exec", "--scope", SCOPE, "--", "sh", "-c", script]

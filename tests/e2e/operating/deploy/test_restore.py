@@ -10,6 +10,8 @@ from .installation import GATEWAYS
 from .load import Agent
 from .reader import section
 
+pytestmark = pytest.mark.matrix
+
 
 def back_up_during_a_write(installation, billing, agent):
     billing.responding.clear()

@@ -8,7 +8,6 @@ import pytest
 
 from harness import REPOSITORY
 from harness.process import environment
-from harness.selection import first_in_ci
 
 # Each program prints the fence of a lease, or the name and text of a configuration error.
 PYTHON = """
@@ -56,14 +55,14 @@ def test_a_profile_is_enough(run):
     assert run().startswith("fence ")
 
 
-@pytest.mark.matrix_except("typescript")
+@pytest.mark.matrix
 def test_files_saved_on_windows_are_read(run, copy):
     for file in [copy / "profile.json", copy / "orchestrator.token"]:
         file.write_text(file.read_text().strip() + "\n", encoding="utf-8-sig", newline="\r\n")
     assert run().startswith("fence ")
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 def test_variables_win(run, copy, profile, deployment):
     for name in ["ca.pem", "profile.json", "orchestrator.token"]:
         (copy / name).write_text("")
@@ -76,17 +75,15 @@ def test_variables_win(run, copy, profile, deployment):
     assert output.startswith("fence ")
 
 
-@pytest.mark.matrix_except("python-orchestrator*", "typescript-profile*")
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "text"),
     [
         ("orchestrator.token", None),
-        *first_in_ci(
-            ("profile.json", '{"format": 2, "urls": ["https://127.0.0.1:1"]}'),
-            ("orchestrator.token", "\n"),
-            ("profile.json", '{"format": 1, "urls": "https://127.0.0.1:1"}'),
-            ("profile.json", "{"),
-        ),
+        ("profile.json", '{"format": 2, "urls": ["https://127.0.0.1:1"]}'),
+        ("orchestrator.token", "\n"),
+        ("profile.json", '{"format": 1, "urls": "https://127.0.0.1:1"}'),
+        ("profile.json", "{"),
     ],
 )
 def test_an_unusable_file_is_named(run, copy, name, text):

@@ -34,6 +34,7 @@ def stderr_on_a_pipe(command, env):
     return subprocess.run(command, capture_output=True, env=env, check=True).stderr.decode()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("run", "has_bar"), [(stderr_on_a_terminal, True), (stderr_on_a_pipe, False)])
 def test_progress_is_shown_only_on_a_terminal(deployment, profile, make_deployment, tmp_path, run, has_bar):
     backup, export = tmp_path / "backup", tmp_path / "export"
@@ -52,6 +53,7 @@ def test_completions_list_the_commands(binaries, shell):
     assert "doctor" in binaries.cli("completions", shell).stdout
 
 
+@pytest.mark.matrix
 def test_bash_completes_a_subcommand(binaries):
     script = binaries.cli("completions", "bash").stdout
     script += "COMP_WORDS=(ringfence cluster ini); COMP_CWORD=2\n"

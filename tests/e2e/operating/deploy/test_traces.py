@@ -94,19 +94,21 @@ def test_queued_spans_are_exported_on_sigterm(start, collector):
     assert {span.service for span in collector.spans(trace)} == {"ringfence", "ringfence-gateway"}
 
 
+@pytest.mark.matrix
 def test_without_an_endpoint_no_span_is_started(start, upstream):
     start(PROMPT).write(tracestate=STATE)
     assert not {"traceparent", "tracestate"} & set(upstream.writes[-1].headers)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("variable", "value", "exports"),
     [
         ("OTEL_TRACES_EXPORTER", "none", False),
-        pytest.param("OTEL_TRACES_EXPORTER", "console", False, marks=pytest.mark.matrix),
-        pytest.param("OTEL_TRACES_EXPORTER", "console, otlp", True, marks=pytest.mark.matrix),
-        pytest.param("OTEL_TRACES_EXPORTER", "", True, marks=pytest.mark.matrix),
-        pytest.param("OTEL_SDK_DISABLED", "true", False, marks=pytest.mark.matrix),
+        ("OTEL_TRACES_EXPORTER", "console", False),
+        ("OTEL_TRACES_EXPORTER", "console, otlp", True),
+        ("OTEL_TRACES_EXPORTER", "", True),
+        ("OTEL_SDK_DISABLED", "true", False),
     ],
 )
 def test_export_can_be_turned_off(start, collector, variable, value, exports):
@@ -126,7 +128,8 @@ def test_a_malformed_tracestate_does_not_break_the_trace(start, collector, upstr
     assert trace in upstream.writes[-1].headers["traceparent"]
 
 
-@pytest.mark.parametrize("failure", ["refuses", pytest.param("hangs", marks=pytest.mark.matrix)])
+@pytest.mark.matrix
+@pytest.mark.parametrize("failure", ["refuses", "hangs"])
 def test_a_dead_collector_delays_no_request(start, collector, failure):
     for _ in range(100):
         collector.hold()

@@ -20,6 +20,7 @@ def gateway_config(values):
     return render(values)["ConfigMap", "ringfence-gateway"]["data"]["gateway.toml"]
 
 
+@pytest.mark.matrix
 def test_every_object_has_the_namespace_and_the_common_metadata():
     values = variants()["conventions"]
     for item in render(values, namespace="123").values():
@@ -35,6 +36,7 @@ def test_common_annotations_do_not_unprotect_a_claim():
     assert [claim["metadata"]["annotations"][key] for claim in claims] == ["Prune=false,Delete=false"] * 2
 
 
+@pytest.mark.matrix_except("workload0-*")
 @pytest.mark.parametrize(
     ("workload", "metadata_of", "spec_of"),
     [
@@ -63,6 +65,7 @@ def test_each_pod_gets_the_values_of_its_component(workload, metadata_of, spec_o
     assert given["extraVolumeMounts"][0] in container["volumeMounts"]
 
 
+@pytest.mark.matrix
 def test_affinity_is_added_to_the_anti_affinity():
     template = pod(render({"node": conventional_pod("node")})["StatefulSet", "ringfence"])
     required = template["spec"]["affinity"]["podAntiAffinity"][
@@ -71,6 +74,7 @@ def test_affinity_is_added_to_the_anti_affinity():
     assert [term["topologyKey"] for term in required] == ["kubernetes.io/hostname", "rack"]
 
 
+@pytest.mark.matrix
 def test_gateway_can_have_its_own_account_and_image():
     gateway = GATEWAY | {"serviceAccountName": "writer", "image": {"repository": "with-mcp"}}
     objects = render({"serviceAccount": {"name": "shared"}, "image": {"tag": "1"}, "gateway": gateway})
@@ -96,6 +100,7 @@ def test_new_values_change_no_immutable_field():
     assert plain.items() <= immutable(render(variants()["conventions"])).items()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("values", "name"),
     [
@@ -114,6 +119,7 @@ def test_names_can_be_overridden(values, name):
     assert selector.items() <= pod(objects["StatefulSet", name])["metadata"]["labels"].items()
 
 
+@pytest.mark.matrix
 def test_chart_works_as_a_dependency(tmp_path):
     shutil.copytree(CHART, tmp_path / "charts/ringfence")
     dependency = {"name": "ringfence", "version": "*", "condition": "ringfence.enabled"}
@@ -169,6 +175,7 @@ def test_example_gateway_passes_the_check(binaries, tmp_path):
     assert {"name": "spool", **example["spoolVolume"]} in volumes
 
 
+@pytest.mark.matrix
 def test_upstreams_in_text_and_in_yaml_are_combined():
     route = {"method": "POST", "timeout_ms": 3_600_000, "lookup": {"expect": {"/0/id": "{operation}"}}}
     upstreams = {"api.v2": {"routes": [route]}}
@@ -177,6 +184,7 @@ def test_upstreams_in_text_and_in_yaml_are_combined():
     assert config["upstreams"] == tomllib.loads(text)["upstreams"] | upstreams
 
 
+@pytest.mark.matrix
 def test_proxy_section_of_a_component_replaces_the_shared_one():
     own = {"url": "http://own.test:3128"}
     text = GATEWAY["config"] + f'[proxy]\nurl = "{own["url"]}"\n'

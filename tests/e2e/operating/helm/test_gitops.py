@@ -80,6 +80,7 @@ def test_restore_job_is_recreated_only_if_its_pod_changes(application):
     assert len({first, job_after(other), job_after(other | {"image": {"tag": "9.9.9"}})}) == 3
 
 
+@pytest.mark.matrix
 def test_output_depends_only_on_the_values():
     for values in variants().values():
         first = helm("template", "ringfence", values=values).stdout

@@ -12,12 +12,14 @@ def node_configs(values):
     return [tomllib.loads(text) for name, text in sorted(files.items()) if name.endswith(".toml")]
 
 
+@pytest.mark.matrix_except("all-features")
 @pytest.mark.parametrize("variant", variants())
 def test_lint_passes(variant):
     result = helm("lint", "--strict", values=variants()[variant])
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.matrix_except("ids0-*", "ids2-*")
 @pytest.mark.parametrize(
     ("ids", "forms"),
     [([], True), ([1, 2, 3], True), ([1, 2, 4], False), ([4, 5, 6], False), ([1, 2, 3, 4, 1_000_000], False)],
@@ -28,6 +30,7 @@ def test_only_the_founding_list_forms_a_cluster(ids, forms):
     assert {config["cluster"]["auto_bootstrap"] for config in configs} == {forms}
 
 
+@pytest.mark.matrix
 def test_pods_restart_for_a_new_configuration_but_not_for_new_ids():
     def template(values):
         return render(values)["StatefulSet", "ringfence"]["spec"]["template"]
@@ -69,6 +72,7 @@ def test_node_config_is_merged_and_keeps_its_types():
     assert isinstance(config["raft"]["snapshot_every"], int)
 
 
+@pytest.mark.matrix_except("*-replicas", "*-gives ID 3 *", "*-put credentials in *")
 @pytest.mark.parametrize(
     ("values", "message"),
     [
@@ -125,5 +129,6 @@ def test_bad_values_are_rejected(values, message):
     assert result.returncode != 0 and message in result.stderr, result.stderr
 
 
+@pytest.mark.matrix
 def test_long_release_name_is_rejected():
     assert "choose another release name" in helm("template", "a" * 31, values={}).stderr

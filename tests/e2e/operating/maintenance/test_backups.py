@@ -16,6 +16,7 @@ from .metrics import metric
 from .restores import restore
 
 
+@pytest.mark.matrix
 @matrix_since("0.1.0")
 def test_a_released_backup_restores_with_a_future_date(own, backup, release):
     file = BackupFile.decode(release.read_bytes("cluster.backup"))

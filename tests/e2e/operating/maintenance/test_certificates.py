@@ -6,7 +6,6 @@ from harness import wait_until
 from harness.selection import in_ci
 from operating.deploy import certificates
 
-from .cases import cases
 from .clock import DAY_S
 from .doctor import Doctor
 from .tls_site import presents
@@ -22,7 +21,8 @@ def listener(request, site):
     return site.gateway, site.gateway.identity, lambda: site.start().gateway.start()
 
 
-@cases("problem", *DAYS)
+@pytest.mark.matrix
+@pytest.mark.parametrize("problem", [*DAYS])
 def test_an_invalid_certificate_is_rejected_and_the_next_valid_one_is_taken(site, listener, problem):
     server, identity, start = listener
     start()

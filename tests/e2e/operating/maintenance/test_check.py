@@ -107,7 +107,7 @@ PROBLEMS = {
 
 @pytest.mark.parametrize(
     "problem",
-    in_ci(PROBLEMS, "a level that is not served", "another audit key", "expired certificate", "diverged"),
+    in_ci(PROBLEMS, "another audit key"),
 )
 def test_a_check_and_a_start_name_the_cause(node, problem):
     change, cause = PROBLEMS[problem]
@@ -160,6 +160,7 @@ def test_a_file_of_root_among_those_of_the_service_fails_the_check(node, pattern
     assert checked.returncode == 2 and file.name in checked.stderr, checked.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("option", "code", "text"),
     [

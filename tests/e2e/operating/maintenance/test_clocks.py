@@ -114,6 +114,7 @@ def test_a_cluster_that_began_under_a_wrong_clock_restores_after_the_correction(
     assert next_fence(own) > issued
 
 
+@pytest.mark.matrix
 def test_doctor_reports_the_leaders_wrong_clock_and_a_backup_ignores_it(make_cluster, clock, backup):
     cluster = make_cluster(start=False, config={"raft.heartbeat_ms": 200, "raft.election_ms": 600})
     wrong = cluster.nodes[0]

@@ -44,6 +44,7 @@ def test_a_stale_file_in_the_directory_of_init(deployment, foreign, tmp_path, na
     assert name in str(problems) and (foreign / name).read_text().strip() not in str(problems)
 
 
+@pytest.mark.matrix
 def test_settings_and_keys_that_differ_between_members(make_deployment, foreign):
     deployment = make_deployment(size=2)
     odd = deployment.nodes[1]

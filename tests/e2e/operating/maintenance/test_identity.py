@@ -34,7 +34,8 @@ def test_a_node_does_not_start_empty_beside_a_misplaced_restore(own, node, binar
     assert own.operator.call("GET", "/v1/cluster")["cluster"] == cluster_id
 
 
-@cases("change", "moved", "linked", "lost")
+@pytest.mark.matrix
+@pytest.mark.parametrize("change", ["moved", "linked", "lost"])
 def test_the_record_of_a_restore_prevents_no_legitimate_start(own, node, cluster, backup, tmp_path, change):
     cluster.cli("cluster", "backup", backup)
     assert try_restore(own, backup).returncode == 0
@@ -56,6 +57,7 @@ def test_the_record_of_a_restore_prevents_no_legitimate_start(own, node, cluster
         node.wait_ready()
 
 
+@pytest.mark.matrix
 def test_a_restore_prints_an_absolute_directory(cluster, node, binaries, spawn, backup):
     cluster.cli("cluster", "backup", backup)
     config = node.write_config()
@@ -110,7 +112,8 @@ def wait_replaced(deployment, value):
     )
 
 
-@cases("remedy", "restore", "delete the records", "restore under systemd")
+@pytest.mark.matrix
+@pytest.mark.parametrize("remedy", ["restore", "delete the records", "restore under systemd"])
 def test_a_second_founding_is_reported_until_it_is_dealt_with(make_deployment, backup, remedy):
     deployment = make_deployment(size=2)
     first, second = nodes = deployment.nodes

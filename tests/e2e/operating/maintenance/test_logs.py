@@ -56,6 +56,7 @@ def test_a_gateway_serves_and_stops_cleanly(cluster, tenant, upstream, make_sink
     assert process.stop() == 0
 
 
+@pytest.mark.matrix
 def test_a_log_reports_its_gap_after_it_is_truncated(own, node, make_sink):
     sink = make_sink(LIMITED, 2)
     node.binaries = sink.binaries
@@ -82,7 +83,8 @@ def test_a_startup_error_keeps_its_exit_code(node, make_sink, kind):
     assert node.start().process.wait() == 2
 
 
-@cases("kind", CLOSED, FULL, STALLED, LIMITED)
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", [CLOSED, FULL, STALLED, LIMITED])
 def test_up_keeps_its_cluster(make_sink, spawn, tmp_path, kind):
     directory = tmp_path / "local"
     program = make_sink(kind, 1, 2).binaries.ringfence
@@ -123,7 +125,8 @@ def start_session(cluster, tenant, spawn, tmp_path):
     return start
 
 
-@cases("kind", STALLED, CLOSED, FULL, LIMITED)
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", [STALLED, CLOSED, FULL, LIMITED])
 def test_exec_keeps_serving_its_command(make_gateway, upstream, tenant, make_sink, start_session, kind):
     gateway = make_gateway(api_config(upstream.url), {"secret": SECRET})
     sink = make_sink(kind, 1, 2)
@@ -136,6 +139,7 @@ def test_exec_keeps_serving_its_command(make_gateway, upstream, tenant, make_sin
     assert exit_code(session.process, sink) == 128 + signal.SIGKILL
 
 
+@pytest.mark.matrix
 def test_a_signal_ends_the_wait_for_a_stalled_log(tenant, make_sink, start_session, cleanup):
     session = start_session(make_sink(STALLED, 2), "lease", "exec")
     cleanup.callback(session.process.kill)
@@ -153,7 +157,8 @@ def test_lease_exec_still_ends_its_command_when_the_lease_is_lost(tenant, make_s
     assert exit_code(session.process, sink) == LEASE_LOST
 
 
-@cases("kind", CLOSED, FULL, STALLED, LIMITED)
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", [CLOSED, FULL, STALLED, LIMITED])
 def test_mcp_keeps_serving_its_host(make_gateway, make_mock, cluster, tenant, make_sink, cleanup, kind):
     gateway = make_gateway(make_mock("json modern").table())
     env = cluster.cli_env(tenant.orchestrator.token) | VERBOSE

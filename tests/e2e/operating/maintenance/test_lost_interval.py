@@ -45,6 +45,7 @@ def test_freeze_outlasts_new_tokens_and_a_restart(own, node, make_agent, backup)
     assert make_agent(tenant=tenant).create().status_code == 403
 
 
+@pytest.mark.matrix
 def test_a_restore_warns_that_it_lifts_a_later_freeze(own, node, make_agent, backup):
     agent = make_agent(tenant=Tenant(own.start()))
     taken = re.search(r"taken at ([^\s,]+)", own.cli("cluster", "backup", backup).stderr)[1]
@@ -58,6 +59,7 @@ def test_a_restore_warns_that_it_lifts_a_later_freeze(own, node, make_agent, bac
     assert result(agent.other().create()) == 201
 
 
+@pytest.mark.matrix
 def test_reconcile_ignores_replays_from_before_the_backup(own, make_agent, upstream, backup):
     tenant = Tenant(own.start())
     agent = make_agent(tenant=tenant)

@@ -24,6 +24,7 @@ def assert_advises_the_peer_port(result):
     assert "API" in result.stderr and "peer" in result.stderr, result.stderr
 
 
+@pytest.mark.matrix
 def test_adding_a_node_by_its_api_port(make_deployment, cleanup):
     deployment = make_deployment(size=1).start()
     new = DeployedNode(deployment, 2)

@@ -169,6 +169,7 @@ def test_an_unusable_token_file_keeps_the_previous_token(site, clients, content)
     holds_for("writes succeed", lambda: site.gateway.write() == 201, RELOAD_S)
 
 
+@pytest.mark.matrix
 def test_exec_and_mcp_follow_a_new_ca_of_the_gateway(site, clients, make_mock, binaries, cleanup):
     gateway, ca = site.gateway, site.new_ca()
     gateway.config += make_mock("json modern").table()
@@ -187,6 +188,7 @@ def test_exec_and_mcp_follow_a_new_ca_of_the_gateway(site, clients, make_mock, b
     assert code(relay.use("write", path="after")) == OK
 
 
+@pytest.mark.matrix
 def test_a_node_follows_a_new_ca_of_its_webhook_provider_and_collector(own, node, tmp_path, cleanup):
     old, new = (Certificate(tmp_path, is_ca=True) for _ in range(2))
     destinations = Destinations(tmp_path, cleanup, Certificate(tmp_path, new).server_context(), "127.0.0.1")

@@ -28,6 +28,7 @@ def test_a_node_survives_signals_and_advises_no_needless_restart(own, node):
     assert node.stop() == 0 and not warnings(node, "restart")
 
 
+@pytest.mark.matrix
 def test_a_gateway_survives_signals(make_agent):
     agent = make_agent()
     for number in HARMLESS:
@@ -41,7 +42,8 @@ def warnings(node, word):
     return [line for line in lines if word in line and ("WARN" in line or "ERROR" in line)]
 
 
-@cases("change", "setting", "operator token", "signing key", "typo")
+@pytest.mark.matrix
+@pytest.mark.parametrize("change", ["setting", "operator token", "signing key", "typo"])
 def test_a_reload_reports_what_it_cannot_apply(own, node, binaries, change):
     own.start()
     if change == "operator token":
@@ -92,7 +94,8 @@ def test_a_gateway_is_started_without_its_cluster(make_agent, listen):
     assert gateway.get("/healthz").is_success
 
 
-@cases("problem", "storage", "api.listen", "peer.listen")
+@pytest.mark.matrix
+@pytest.mark.parametrize("problem", ["storage", "api.listen", "peer.listen"])
 def test_a_failed_start_is_not_reported_as_ready(own, node, listen, cleanup, problem):
     if problem == "storage":
         own.start().close()

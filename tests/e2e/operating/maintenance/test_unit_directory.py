@@ -5,7 +5,7 @@ import pytest
 from harness import REPOSITORY
 from operating.packages.host import Host, disposable_system, needs_root
 
-pytestmark = needs_root
+pytestmark = [needs_root, pytest.mark.matrix]
 CONFIG = "/etc/ringfence/node/node.toml"
 DATA = "/var/lib/ringfence"
 

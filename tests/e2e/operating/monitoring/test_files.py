@@ -11,6 +11,7 @@ from .promtool import promtool
 from .shipped import alerts, dashboard, panels, queries, rules
 
 
+@pytest.mark.matrix_except("check *")
 @pytest.mark.parametrize("command", ["check rules --lint-fatal alerts.yml", "test rules alerts.test.yml"])
 def test_promtool_passes(command):
     promtool(*command.split())

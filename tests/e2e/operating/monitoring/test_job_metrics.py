@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from approvals.rules.tenant import Tenant
 from harness import wait_until
 from jobs.workers.plain_worker import Worker, assign, change_arguments, end, expire_half_done
@@ -39,6 +41,7 @@ def test_jobs_are_counted_by_state_also_after_a_restart(make_cluster):
     wait_until("the node has the same counts", lambda: gauges() == ([1, 1, 1, 1], 2))
 
 
+@pytest.mark.matrix
 def test_history_memory_counts_until_the_job_finishes(make_cluster):
     cluster = make_cluster(1)
     [node], tenant = cluster.nodes, Tenant(cluster)

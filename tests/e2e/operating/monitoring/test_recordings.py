@@ -33,6 +33,7 @@ def test_rules_match_the_recording(name, tmp_path):
     replay(recording, tmp_path)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "metric", "alert"),
     [

@@ -49,6 +49,7 @@ def states(tenant):
     return {operation["state"] for operation in tenant.auditor.items("/v1/operations")}
 
 
+@pytest.mark.matrix_except("https")
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_reads_and_writes_use_a_tunnel(connect, make_server, make_proxy, tls, ca, scheme):
     server = make_server(tls if scheme == "https" else None)
@@ -81,6 +82,7 @@ def test_a_response_that_is_lost_in_the_tunnel_is_unknown(connect, upstream, mak
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 def test_the_token_endpoint_and_the_collector_use_the_proxy(
     connect, upstream, make_server, make_proxy, cleanup
 ):
@@ -97,6 +99,7 @@ def test_the_token_endpoint_and_the_collector_use_the_proxy(
     assert proxy.tunnels == {f"{REMOTE}:{port}" for port in ports}
 
 
+@pytest.mark.matrix
 def test_a_refused_token_endpoint_names_the_setting(connect, upstream, make_server, make_proxy):
     url = remote(make_server().url)
     auth = f'{{ type = "oauth2", token_url = "{url}", client_id = "bot", secret_file = "secret" }}'
@@ -105,6 +108,7 @@ def test_a_refused_token_endpoint_names_the_setting(connect, upstream, make_serv
     assert "proxy.exclude" in response.text
 
 
+@pytest.mark.matrix_except("wrong password")
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_failed_tunnel_leaves_a_write_unsent(connect, upstream, make_proxy, tenant, fault):
     proxy = make_proxy(reserve_port() if fault == "refused port" else upstream.port)
@@ -130,12 +134,14 @@ def test_an_upstream_that_is_down_behind_the_proxy_costs_no_write(connect, make_
     assert "proxy.exclude" in response.text
 
 
+@pytest.mark.matrix
 def test_a_server_that_is_not_a_proxy_names_the_setting(connect, upstream, make_server, make_proxy, tls):
     proxy, url = make_proxy(upstream.port), make_server(tls).url.replace("https:", "http:")
     response = connect(proxy, proxy.settings(url=url)).create()
     assert result(response) == NOT_SENT and "proxy.url" in response.text, response.text
 
 
+@pytest.mark.matrix
 def test_a_changed_password_and_a_removed_proxy_are_reloaded(connect, upstream, make_proxy):
     proxy, url = make_proxy(upstream.port), remote(upstream.url, INTERNAL[0])
     agent = connect(
@@ -150,6 +156,7 @@ def test_a_changed_password_and_a_removed_proxy_are_reloaded(connect, upstream, 
     wait_until("the upstream is called directly", lambda: agent.read().is_success, 15)
 
 
+@pytest.mark.matrix_except("wildcard and address")
 @pytest.mark.parametrize(
     ("exclude", "proxied"),
     [
@@ -186,6 +193,7 @@ def test_the_usual_proxy_variables_are_ignored(make_agent, connect, upstream, ma
     assert result(connect(proxy, env={"NO_PROXY": "*", "no_proxy": "*"}).read()) == 200
 
 
+@pytest.mark.matrix
 def test_the_cluster_is_called_directly(connect, upstream, make_proxy, cluster):
     proxy = make_proxy(upstream.port)
     agent = connect(proxy, env={"RINGFENCE_URL": remote(cluster.urls[0], INTERNAL[0])})
@@ -205,6 +213,7 @@ def test_an_https_proxy_is_verified_against_the_systems_cas(
     assert trusted or ("proxy.url" in response.text and "certificate" in response.text), response.text
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("allowed", [True, False])
 def test_ssh_uses_a_tunnel(make_gateway, make_proxy, tenant, tmp_path, cleanup, allowed):
     sshd = cleanup.enter_context(closing(Sshd(tmp_path / "sshd"))).start()
@@ -226,6 +235,7 @@ def test_ssh_uses_a_tunnel(make_gateway, make_proxy, tenant, tmp_path, cleanup, 
     assert proxy.tunnels == {f"{REMOTE}:{sshd.port}"} and "unknown" not in states(tenant)
 
 
+@pytest.mark.matrix_except("sse legacy-True")
 @pytest.mark.parametrize("allowed", [True, False])
 @pytest.mark.parametrize("kind", first_in_ci("sse legacy", "json modern"))
 def test_an_mcp_server_uses_a_tunnel(

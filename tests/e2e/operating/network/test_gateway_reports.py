@@ -78,6 +78,7 @@ def test_only_the_tenants_auditors_and_admins_read_and_only_its_gateways_report(
         assert outcome(writer.send("POST", "/v1/gateways", replica)) == (403, "forbidden")
 
 
+@pytest.mark.matrix
 def test_other_responses_are_not_rejections(make_agent, upstream, tenant, cluster):
     agent = make_agent(APPROVAL)
     upstream.script(Reply(404))
@@ -107,12 +108,14 @@ def test_a_rejected_query_is_not_quoted(make_agent, tenant):
     assert "canary" not in json.dumps(rejections(tenant, f"GET {TICKET}"))
 
 
+@pytest.mark.matrix
 def test_an_unreachable_upstream_is_a_rejection(make_agent, tenant):
     response = make_agent(url=f"http://127.0.0.1:{reserve_port()}").create()
     [found] = rejections(tenant, f"POST {TICKETS}")
     assert (found["error"], found["detail"]) == ("busy", response.json()["detail"])
 
 
+@pytest.mark.matrix
 def test_the_newest_50_are_kept_however_long_they_are(make_agent, tenant):
     agent = make_agent()
     agent.read(MISSING)
@@ -141,6 +144,7 @@ def test_a_rejected_tool_call_is_listed(make_gateway, tenant, tmp_path, cleanup)
     assert found[0]["error"] == "outside_allowance" and "canary" not in json.dumps(found)
 
 
+@pytest.mark.matrix
 def test_upstreams_are_described_and_follow_a_reload(
     make_agent, upstream, tenant, tmp_path, cleanup, binaries
 ):

@@ -50,6 +50,7 @@ def test_webhooks_sign_in_and_traces_use_the_proxy(start, destinations, make_pro
     assert not shows_a_password(node.log)
 
 
+@pytest.mark.matrix
 def test_the_proxy_and_the_ca_can_come_from_the_environment(start, destinations, make_proxy, ca):
     proxy = make_proxy(*destinations.ports)
     env = {f"RINGFENCE_PROXY_{key.upper()}": value for key, value in proxy.settings().items()}
@@ -78,6 +79,7 @@ def test_each_failed_call_is_logged_with_the_setting(start, destinations, make_p
     assert destinations.receiver.path not in node.log + doctor.stdout
 
 
+@pytest.mark.matrix
 def test_the_usual_proxy_variables_are_ignored(start, destinations, make_proxy):
     proxy = make_proxy(*destinations.ports, authenticates=False)
     names = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY")

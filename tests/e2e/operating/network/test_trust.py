@@ -29,6 +29,7 @@ def self_signed(directory, case):
     return served, trusted
 
 
+@pytest.mark.matrix_except("valid", "expired", "another name", "another key")
 @pytest.mark.parametrize("case", ["valid", "not a CA", *REJECTED])
 def test_a_self_signed_upstream(make_agent, make_server, tmp_path, ca, case):
     served, trusted = self_signed(tmp_path, case)
@@ -41,6 +42,7 @@ def test_a_self_signed_upstream(make_agent, make_server, tmp_path, ca, case):
     assert case not in REJECTED or cause in response.json()["detail"].lower(), response.text
 
 
+@pytest.mark.matrix
 def test_the_default_certificate_of_openssl_is_accepted(make_agent, make_server, tmp_path):
     served = Certificate(tmp_path)
     request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=receiver -addext subjectAltName=IP:127.0.0.1"
@@ -84,6 +86,7 @@ def private_cluster(make_cluster, binaries, tmp_path, ca):
     return env
 
 
+@pytest.mark.matrix_except("SSL_CERT_FILE")
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
 def test_without_a_ca_file_the_cli_trusts_the_system(private_cluster, binaries, tmp_path, ca, variable):
     (directory := tmp_path / "system").mkdir()
@@ -93,6 +96,7 @@ def test_without_a_ca_file_the_cli_trusts_the_system(private_cluster, binaries, 
     assert listed.returncode == 0, listed.stderr
 
 
+@pytest.mark.matrix_except("no system CA")
 @pytest.mark.parametrize("case", ["another system CA", "no system CA", "another CA file"])
 def test_the_cli_explains_an_untrusted_cluster(private_cluster, binaries, tmp_path, ca, case):
     other = str(Certificate(tmp_path, is_ca=True).file)

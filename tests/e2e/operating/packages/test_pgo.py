@@ -11,7 +11,6 @@ import pytest
 
 from harness import REPOSITORY
 from harness.process import environment
-from harness.selection import first_in_ci
 
 CALLS = 54321
 NOTICE = "notice: building without profile-guided optimization"
@@ -131,7 +130,8 @@ def test_the_compiler_warns_about_the_profile_of_other_code(toy):
     assert "hash mismatch" in warnings
 
 
-@pytest.mark.parametrize("version", first_in_ci(None, "14.0.6"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("version", [None, "14.0.6"])
 def test_without_a_matching_profdata_the_build_succeeds_with_a_notice(toy, version):
     if version:
         toy.script("bin/llvm-profdata", f"echo 'LLVM version {version}'")

@@ -1,6 +1,9 @@
 """Leftovers of a failed backup and of the cluster before a restore."""
 
+import pytest
 
+
+@pytest.mark.matrix
 def test_node_from_before_a_restore_lets_clients_fail_over(make_cluster, binaries, tmp_path):
     cluster = make_cluster()
     old_run, leftover, backup = cluster.run(), cluster.nodes[2], tmp_path / "backup"
@@ -20,6 +23,7 @@ def test_node_from_before_a_restore_lets_clients_fail_over(make_cluster, binarie
     assert old_run.at(restored.url).send("GET", "/v1/leases").status_code == 401
 
 
+@pytest.mark.matrix
 def test_failed_backup_leaves_only_the_previous_backup(make_cluster, binaries, spawn, tmp_path):
     cluster = make_cluster(1)
     backup = tmp_path / "backups/daily"

@@ -7,6 +7,8 @@ import pytest
 
 from harness import wait_until
 
+pytestmark = pytest.mark.matrix
+
 DESTRUCTIVE_ADVICE = re.compile(r"(?<!not )(?<!never )\b(wipe|delete|remove the (folder|directory))\b", re.I)
 
 
@@ -19,19 +21,16 @@ def flip_middle_bytes(file):
     file.write_bytes(data)
 
 
-@pytest.mark.matrix_except("log")
 @pytest.mark.parametrize(
     ("corrupt", "pattern"),
     [
         pytest.param(flip_middle_bytes, "log/*1.wal", id="log"),
-        pytest.param(flip_middle_bytes, "snapshots/*", id="snapshot", marks=pytest.mark.matrix),
-        pytest.param(flip_middle_bytes, "node.json", id="identity", marks=pytest.mark.matrix),
-        pytest.param(flip_middle_bytes, "audit/*.wal", id="journal", marks=pytest.mark.matrix),
-        pytest.param(shutil.rmtree, "log", id="missing-log", marks=pytest.mark.matrix),
+        pytest.param(flip_middle_bytes, "snapshots/*", id="snapshot"),
+        pytest.param(flip_middle_bytes, "node.json", id="identity"),
+        pytest.param(flip_middle_bytes, "audit/*.wal", id="journal"),
+        pytest.param(shutil.rmtree, "log", id="missing-log"),
         pytest.param(shutil.rmtree, "audit", id="missing-journal"),
-        pytest.param(
-            lambda file: file.unlink(), "node.json", id="missing-identity", marks=pytest.mark.matrix
-        ),
+        pytest.param(lambda file: file.unlink(), "node.json", id="missing-identity"),
     ],
 )
 def test_corrupt_node_is_told_to_keep_its_data(make_cluster, corrupt, pattern):

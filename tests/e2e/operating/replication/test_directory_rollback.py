@@ -55,6 +55,7 @@ def assert_explains_replacement(node):
     assert "ringfence cluster remove" in node.log
 
 
+@pytest.mark.matrix
 def test_rolled_back_follower_is_reported_and_can_be_replaced(make_cluster):
     cluster = make_cluster(config=STABLE_LEADER)
     run, leader = cluster.run(), cluster.leader()
@@ -92,6 +93,7 @@ def test_rolled_back_follower_never_votes_even_after_a_restart(make_cluster):
     wait_until("the next leader reports it", lambda: cluster.leader().metric(ROLLED_BACK_PEERS) == 1)
 
 
+@pytest.mark.matrix
 def test_crash_under_load_is_not_mistaken_for_a_rollback(make_cluster):
     cluster = make_cluster()
     run, done = cluster.run(), Event()

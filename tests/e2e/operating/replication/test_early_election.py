@@ -30,6 +30,7 @@ def test_crashed_leader_is_replaced_by_one_early_election(make_cluster):
     assert terms(cluster) == [term + 1, term + 1]
 
 
+@pytest.mark.matrix
 def test_connection_resets_start_no_election(make_cluster):
     cluster = make_cluster(config=PATIENT, proxied=True)
     run, before = cluster.run(), terms(cluster)

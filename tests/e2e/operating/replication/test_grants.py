@@ -42,6 +42,7 @@ def test_acquire_and_renew_omit_the_grant_on_request(make_cluster):
     assert (rejected.json()["error"], rejected.json()["field"]) == ("invalid_field", "grant")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("grant", [True, False])
 def test_waiter_is_granted_on_a_follower_that_receives_no_entries(make_cluster, grant):
     cluster = make_cluster(proxied=True, config={"raft.election_ms": 10_000})

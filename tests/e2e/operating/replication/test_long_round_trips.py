@@ -6,6 +6,8 @@ import pytest
 
 from harness import Cluster, wait_until
 
+pytestmark = pytest.mark.matrix
+
 ROUND_TRIP_S = 0.3
 
 

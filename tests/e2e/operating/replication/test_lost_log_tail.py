@@ -52,6 +52,7 @@ def test_log_shorter_than_the_watermark_is_refused_and_can_be_restored(make_clus
     assert unchanged
 
 
+@pytest.mark.matrix_except("serves")
 @pytest.mark.parametrize("first_start", ["serves", "crashes"])
 def test_torn_tail_without_a_watermark_never_reissues_a_fence(make_cluster, first_start):
     cluster = make_cluster(1)

@@ -39,6 +39,7 @@ def test_node_without_quorum_ends_and_refuses_streams(make_cluster, cleanup, rol
     wait_until("streams are served again", lambda: all(open_stream(path).is_success for path in readers))
 
 
+@pytest.mark.matrix
 def test_watch_command_fails_over_without_losing_events(make_cluster, binaries, spawn):
     cluster = make_cluster(proxied=True)
     run, reader = cluster.run(), cluster.role("orchestrator")

@@ -67,9 +67,8 @@ def local(tmp_path, binaries, spawn):
     return cluster
 
 
-@pytest.mark.parametrize(
-    "reuse_ports", [False, pytest.param(True, marks=pytest.mark.matrix)], ids=["new-ports", "reused-ports"]
-)
+@pytest.mark.matrix
+@pytest.mark.parametrize("reuse_ports", [False, True], ids=["new-ports", "reused-ports"])
 def test_up_starts_a_replacement_node(local, reuse_ports):
     local.replace_node_3_and_stop("node-4.toml", reuse_ports)
 
@@ -81,7 +80,8 @@ def test_up_starts_a_replacement_node(local, reuse_ports):
         assert local.up.stop() == 0
 
 
-@pytest.mark.parametrize("resolution", ["started", pytest.param("removed", marks=pytest.mark.matrix)])
+@pytest.mark.matrix
+@pytest.mark.parametrize("resolution", ["started", "removed"])
 def test_up_waits_for_a_member_that_it_cannot_start(local, resolution):
     url = local.replace_node_3_and_stop("elsewhere.toml")
 
@@ -99,6 +99,7 @@ def test_up_waits_for_a_member_that_it_cannot_start(local, resolution):
         assert local.ready_urls == local.urls
 
 
+@pytest.mark.matrix
 def test_new_cluster_accepts_operations_when_a_follower_dies_right_after_ready(local):
     orchestrator = Api(local.urls, local.tokens["orchestrator"])
     leader = orchestrator.call("GET", "/v1/cluster")["leader"]

@@ -63,6 +63,7 @@ def check_migrate(python, directory, postgres):
     assert int(run(python, "-c", migrate, postgres.create_database(), cwd=directory)) == newest
 
 
+@pytest.mark.matrix
 def test_source_archive_carries_the_migrations(source, tmp_path):
     # Git on Windows checks a symlink out as a text file.
     assert [path for path in (source / "sdk/python").rglob("*") if path.is_symlink()] == []

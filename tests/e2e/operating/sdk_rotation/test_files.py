@@ -3,7 +3,6 @@
 import pytest
 
 from harness import wait_until
-from harness.selection import first_in_ci
 
 from .support import execute, succeed
 
@@ -32,6 +31,7 @@ def test_a_new_ca_certificate_and_token_fail_no_request(site, start_holders):
     assert [holder.finish() for holder in holders] == [0, 0]
 
 
+@pytest.mark.matrix
 def test_unusable_files_never_replace_good_ones(site, start_holders):
     holders, other = start_holders(), site.new_ca()
     site.token_file.write_text(site.token["secret"][:20])
@@ -64,7 +64,8 @@ def test_unusable_files_never_replace_good_ones(site, start_holders):
     assert all(result.startswith("Unauthorized") for result in execute(holders, "probe"))
 
 
-@pytest.mark.parametrize("setting", first_in_ci("RINGFENCE_CLIENT_CERT_FILE", "RINGFENCE_CA_FILE"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("setting", ["RINGFENCE_CLIENT_CERT_FILE", "RINGFENCE_CA_FILE"])
 def test_a_tls_failure_names_its_cause(site, start_holders, setting):
     holders, other = start_holders(), site.new_ca()
     assert "certificate" in execute(holders[1:], "fetch")[0]

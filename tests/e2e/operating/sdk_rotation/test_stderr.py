@@ -5,9 +5,9 @@ from contextlib import suppress
 
 import pytest
 
-from harness.selection import first_in_ci
-
 from .support import succeed
+
+pytestmark = pytest.mark.matrix
 
 
 def closed_pipe(_cleanup):
@@ -39,7 +39,7 @@ def cause_warnings(site, holders):
         succeed(holders)
 
 
-@pytest.mark.parametrize("open_stderr", first_in_ci(closed_pipe, full_pipe, full_disk))
+@pytest.mark.parametrize("open_stderr", [closed_pipe, full_pipe, full_disk])
 def test_a_holder_outlives_its_stderr(site, start_holders, cleanup, open_stderr):
     cleanup.callback(os.close, stderr := open_stderr(cleanup))
     holders = start_holders(stderr)
