@@ -60,6 +60,7 @@ def test_slow_write_delays_only_its_own_resource(deployment):
     assert outcome(deployment.put(slow, note)) == "409 stale_fence"
 
 
+@pytest.mark.matrix
 @each_language(RUST, further=pytest.mark.long)
 def test_revocations_continue_after_a_failover_leaves_connections_silent(deployment):
     database, process, lease = deployment.database, deployment.service.process, deployment.acquire("a")
@@ -119,6 +120,7 @@ def test_guard_leaves_a_frozen_node(deployment):
     deployment.wait_fenced(lease, "a")
 
 
+@pytest.mark.matrix
 @each_language(TYPESCRIPT)
 def test_guard_reads_its_new_token_after_a_cluster_restore(deployment, tmp_path):
     process, former = deployment.service.process, deployment.acquire("before")
@@ -158,6 +160,7 @@ def test_writes_get_503_until_the_database_has_a_primary(deployment):
     assert deployment.charges() == []
 
 
+@pytest.mark.matrix
 @each_language(TYPESCRIPT, "python/fastapi_psycopg", further=pytest.mark.long)
 def test_service_works_behind_pgbouncer_in_transaction_mode(deployment, cleanup):
     deployment.service.process.kill()

@@ -70,18 +70,21 @@ def test_external_effects(cluster, service, tmp_path):
     assert_effects_happen_once(cluster, service, tmp_path, "proper", "lost-answer", "stale-fence")
 
 
+@pytest.mark.matrix_except("rust/axum", "typescript/drizzle")
 @services(further=pytest.mark.long)
 def test_json_writes_in_every_scenario(cluster, service, tmp_path):
     outcomes = collide(cluster, service, tmp_path, "notes.yaml")
     assert not_safe(outcomes) == {"other-approval": "skipped", "revoked": "skipped"}
 
 
+@pytest.mark.matrix_except("rust/axum")
 @services()
 def test_external_effects_in_every_scenario(cluster, service, tmp_path):
     scenarios = ["proper", "copies", "restart", "altered", "no-grant", "worker-killed", "preview", "variant"]
     assert_effects_happen_once(cluster, service, tmp_path, *scenarios)
 
 
+@pytest.mark.matrix_except("python/fastapi_asyncpg")
 @services()
 def test_form_writes(cluster, service, tmp_path):
     outcomes = assert_safe(cluster, service, tmp_path, "forms.yaml", *WIRING)

@@ -108,6 +108,7 @@ def crash_during_charge(deployment, key):
     wait_until("the provider has charged", lambda: key in deployment.charges())
 
 
+@pytest.mark.matrix
 @each_language(RUST)
 def test_recreated_cluster_charges_again_only_after_a_discard(deployment):
     assert outcome(deployment.charge("paid")) == "ok"

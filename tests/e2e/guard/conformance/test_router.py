@@ -24,6 +24,7 @@ globals().update(
 )
 
 
+@pytest.mark.matrix
 def test_json_writes(cluster, service, tmp_path):
     test_conformance.test_json_writes(cluster, service, tmp_path)
 

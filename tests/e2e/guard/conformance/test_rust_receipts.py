@@ -15,8 +15,9 @@ POST = """INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body)
     SELECT cluster, 'default', %s, '', body FROM ringfence.lives, unnest(%s::text[]) AS body"""
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("deployment", [RUST], indirect=True)
-@pytest.mark.parametrize("is_too_large", [False, pytest.param(True, marks=pytest.mark.matrix)])
+@pytest.mark.parametrize("is_too_large", [False, True])
 def test_every_valid_receipt_is_delivered_and_the_others_are_set_aside(deployment, is_too_large):
     dsn, lease = deployment.database.dsn, deployment.acquire("a")
     note = deployment.write(lease, Note("a"))

@@ -189,6 +189,7 @@ def test_create_route_inserts_no_denied_row(cluster, shop):
         assert (shop.rows() == before) == (expected == DENIED)
 
 
+@pytest.mark.matrix_except("rust")
 def test_a_job_gets_a_creation_approved_that_only_its_row_shows(cluster, shop, cleanup):
     set_rules(cluster, {"scope": "product/*", "approval": "per_operation"})
     client = cleanup.enter_context(ringfence.Client(cluster.urls, cluster.role("orchestrator").token))
@@ -214,6 +215,7 @@ def test_a_job_gets_a_creation_approved_that_only_its_row_shows(cluster, shop, c
     assert create() == 200 and len(shop.rows()[0]) == len(before[0]) + 1
 
 
+@pytest.mark.matrix_except("typescript")
 def test_a_job_gets_a_header_approved_that_only_the_handler_reads(cluster, shop, cleanup):
     if shop.language == "rust":
         pytest.skip("the extractors of a handler show whether it reads headers")
@@ -264,6 +266,7 @@ def test_a_failover_is_followed_by_the_time_until_a_renewed_grant_passes(cluster
     assert 1000 < wait_ms <= 66000 and int(busy.headers["Retry-After"]) == math.ceil(wait_ms / 1000)
 
 
+@pytest.mark.matrix_except("rust")
 def test_a_receipt_ends_an_outdated_approval_and_shows_who_changed_what(cluster, shop, cleanup):
     client = cleanup.enter_context(ringfence.Client(cluster.urls, cluster.role("orchestrator").token))
     product, approver, auditor = shop.add_product(), cluster.role("approver"), cluster.role("auditor")
@@ -324,7 +327,7 @@ def test_a_receipt_ends_an_outdated_approval_and_shows_who_changed_what(cluster,
     assert f"{part}: edited parts.cents (version" in cli("audit", "list", "--resource", part)
 
 
-@pytest.mark.matrix_except("rust")
+@pytest.mark.matrix
 def test_eight_jobs_on_one_collection_write_at_once(cluster, shop, cleanup):
     set_rules(cluster)
     # The first write that a database sees from a cluster runs alone.

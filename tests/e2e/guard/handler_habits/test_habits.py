@@ -11,8 +11,8 @@ from harness.cluster import IDLE_TIMERS
 from .application import SERVICES, running
 from .table import EDITED, HABITS, Habit, matches
 
-# A sampled `matrix` case would start two processes for one habit, so the other services are `long`.
-IN_CI = ("python/django_orm", "python/fastapi_pool", "rust/axum", "rust/router", "typescript/express")
+# A sampled `matrix` case starts a process for one habit, so the other services are `long`.
+IN_CI = ("python/fastapi_pool", "rust/axum", "rust/router", "typescript/express")
 POSITION = "Ringfence-Read-Position"
 SAVED, STALE, UNREAD = (200, None), (412, "stale_version"), (428, "precondition_required")
 
@@ -55,11 +55,19 @@ def test_the_table_has_the_result_without_the_guard(habit, unguarded):
     assert unguarded.result_of(habit, "person") == habit.result
 
 
+@pytest.mark.matrix_except(
+    "*-edit-*",
+    "*-rolled_back-agent",
+    "*-error_after_commit-agent",
+    "*-pool_helper-agent",
+    "*-inner_route-agent",
+)
 @pytest.mark.parametrize("caller", ["person", "agent"])
 def test_the_guard_changes_only_what_the_table_states(service, habit, guarded, caller):
     assert guarded.result_of(habit, caller) == habit.result_for(service, caller)
 
 
+@pytest.mark.matrix_except("typescript/express")
 def test_a_handler_may_wait_beyond_the_idle_timeout_after_its_commit(service, guarded):
     if matches(service, "rust/*"):
         pytest.skip("a handler's commits are savepoints")
@@ -101,6 +109,7 @@ def test_positions_if_match_excuses_nothing_beside_a_position(guarded, order):
     assert outcome(guarded.save(order, {POSITION: read, "If-Match": fetched})) == STALE
 
 
+@pytest.mark.matrix_except("rust/axum")
 def test_positions_a_direct_read_suffices_beside_thirty_open_transactions(guarded, order, cleanup):
     for _ in range(30):
         cleanup.enter_context(psycopg.connect(guarded.dsn)).execute("SELECT txid_current()")
@@ -115,6 +124,7 @@ def test_positions_a_direct_read_suffices_beside_thirty_open_transactions(guarde
     assert outcome(guarded.save(order, {POSITION: read})) == STALE
 
 
+@pytest.mark.matrix_except("rust/axum")
 def test_positions_a_later_message_can_read_and_edit_again(guarded, order):
     """Each message of a chat has a new writer ID, and the chat keeps its oldest position."""
     oldest = guarded.read(f"/orders/{order}?fields=text").headers[POSITION]
@@ -137,6 +147,7 @@ def test_positions_a_response_can_name_the_resource_of_a_slug(guarded, order):
     assert outcome(guarded.save(order, {POSITION: f"{oldest},{read[POSITION]}"})) == SAVED
 
 
+@pytest.mark.matrix_except("rust/router")
 def test_positions_the_read_of_a_slug_has_an_etag(guarded, order):
     old = guarded.read(f"/slugs/no-{order}").headers
     assert old["etag"] == guarded.read(f"/orders/{order}").headers["etag"] == f'"{old["ringfence-version"]}"'

@@ -9,11 +9,11 @@ from harness import REPOSITORY
 STACKS = ["Express Prisma", "Express Prisma7", "Express pg", "Express Drizzle", "Fastify pg", "Hono pg"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("case", "seed"),
     [
-        (STACKS[0], 0),
-        *(pytest.param(case, 0, marks=pytest.mark.matrix) for case in STACKS[1:]),
+        *((case, 0) for case in STACKS),
         *(pytest.param(case, seed, marks=pytest.mark.long) for case in STACKS for seed in (1, 2)),
     ],
 )

@@ -7,7 +7,6 @@ import pytest
 from guard.sql.examples import Example
 from guard.sql.support import COMMAND, CREATE, PREVIEW, Releases, error_of, set_rules
 from harness import wait_until
-from harness.selection import in_ci
 
 from .support import CURRENT, approve, claim, revoke
 
@@ -80,7 +79,8 @@ def test_revoked_lease_is_rejected(cluster, releases, run, name):
     assert releases.eventual_error(name, lease["grant"], CREATE) == (409, "stale_fence")
 
 
-@pytest.mark.parametrize("kind", in_ci(ONE_PER_SDK, "express"))
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", ONE_PER_SDK)
 def test_stream_survives_the_loss_of_each_node(kind, make_cluster, dsn, tmp_path, name, cleanup):
     cluster = make_cluster()
     example = Example(kind, tmp_path, dsn, cluster.urls, cluster.role("target").token)
@@ -96,6 +96,7 @@ def test_stream_survives_the_loss_of_each_node(kind, make_cluster, dsn, tmp_path
             node.start().wait_ready()
 
 
+@pytest.mark.matrix_except("express")
 @pytest.mark.parametrize("kind", ONE_PER_SDK)
 def test_writes_continue_across_a_key_rotation_and_an_outage(kind, make_cluster, dsn, tmp_path, name):
     cluster = make_cluster(1)

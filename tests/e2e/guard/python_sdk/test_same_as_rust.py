@@ -38,6 +38,7 @@ def comparable(response):
     return response.status_code, [response.headers.get(header) for header in headers], body
 
 
+@pytest.mark.matrix
 def test_example_responds_like_the_rust_example(releases, rust, run, name):
     older = run.acquire(f"release/{name}")
     run.call("DELETE", f"/v1/leases/{older['id']}")

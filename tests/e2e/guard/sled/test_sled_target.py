@@ -102,6 +102,7 @@ def test_revocations_arrive_after_a_cluster_restart_and_receipts_are_delivered(c
     wait_until("the receipt arrives", lambda: "destinations" in auditor.send("GET", "/v1/audit").text)
 
 
+@pytest.mark.matrix
 def test_a_token_of_another_role_is_reported_at_startup(cluster, spawn, tmp_path):
     target = Target(cluster, spawn, tmp_path / "sled")
     target.env = cluster.cli_env(cluster.role("approver").token)

@@ -21,7 +21,6 @@ from ringfence.guard import migrate
 from guard.sql.examples import database_url
 from harness import Process, reserve_port, wait_until
 from harness.api import HTTP
-from harness.selection import in_ci
 
 from ..library.support import JWKS, grant_for
 
@@ -137,8 +136,9 @@ def run_and_check_rows(users, bases, seed, dsn):
     return results
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("stack", in_ci(STYLES, "django"))
+@pytest.mark.parametrize("stack", STYLES)
 def test_the_guard_changes_nothing_for_people_and_stores_each_write_once(
     stack, seed, postgres, dsn, owner_dsn, tmp_path
 ):

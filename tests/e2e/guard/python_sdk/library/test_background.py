@@ -47,6 +47,7 @@ def test_one_request_delivers_all_receipts_and_sets_an_invalid_one_aside(postgre
     assert postgres.sql(dsn, OUTBOX) == f"2|{INVALID}"
 
 
+@pytest.mark.matrix
 def test_an_older_node_gets_each_receipt_and_a_failure_loses_none(postgres, dsn, link):
     missing = ringfence.errors.from_problem({"error": "not_found", "status": 404})
     send = Mock(
@@ -76,6 +77,7 @@ def test_receipts_are_delivered_through_a_connection_that_leaves_json_as_text(ds
         assert Delivery(client, REALM).deliver_batch(link) == (4, False)
 
 
+@pytest.mark.matrix
 def test_slow_receipt_holds_no_transaction_and_is_sent_once(target, postgres, dsn, run, name, monkeypatch):
     grant, responded, sent = run.acquire(f"item/{name}")["grant"], threading.Event(), []
 
@@ -95,6 +97,7 @@ def test_slow_receipt_holds_no_transaction_and_is_sent_once(target, postgres, ds
     assert len(sent) == 2
 
 
+@pytest.mark.matrix
 def test_receipt_is_delivered_although_the_application_commits_late(target, postgres, dsn, run, name):
     request = request_for(name, CREATE | {"Ringfence-Grant": run.acquire(f"item/{name}")["grant"]})
     with Guard(dsn, target) as guard, psycopg.connect(dsn) as db:
@@ -106,6 +109,7 @@ def test_receipt_is_delivered_although_the_application_commits_late(target, post
         wait_until("it is delivered", lambda: not postgres.sql(dsn, OUTBOX))
 
 
+@pytest.mark.matrix
 def test_idle_guard_sends_no_query(cluster, dsn, postgres, name, monkeypatch):
     monkeypatch.setattr("ringfence.guard._cluster.background._BATCH_INTERVAL_S", 0.01)
     grant = cluster.run().acquire(f"item/{name}")["grant"]

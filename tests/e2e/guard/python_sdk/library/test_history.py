@@ -16,6 +16,7 @@ from .support import JWKS, ROUTE, create, grant_for, outcome, put, request_for, 
 PAY = Route("item/{id}", "pay", versioned=False, effect=ExternalEffect(60))
 
 
+@pytest.mark.matrix
 def test_reseed_reports_its_work_and_versions_skip_ahead(dsn, caplog):
     def count_alone(write):
         write.check_version(None)
@@ -95,6 +96,7 @@ def test_unknown_effect_outlives_its_cluster(target, postgres, dsn, run, name, c
         assert len(stable_keys) == 2
 
 
+@pytest.mark.matrix
 def test_alembic_ignores_only_the_schema_of_the_guard(postgres, dsn):
     migrate(dsn)
     postgres.sql(dsn, "CREATE SCHEMA shop; CREATE TABLE shop.unused (id int)")

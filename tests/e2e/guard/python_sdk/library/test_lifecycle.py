@@ -91,6 +91,7 @@ def test_verified_grant_is_rejected_once_its_key_is_replaced(shared_dsn, name):
         wait_until("the key is replaced", lambda: put(guard, shared_dsn, name, grant) == "unauthenticated")
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("no_stream")
 def test_removed_keys_and_old_responses_are_dropped(postgres, dsn, name):
     client = Mock(jwks=Mock(return_value=JWKS))
@@ -134,6 +135,7 @@ def test_revocation_before_the_start_applies_to_the_first_write(cluster, client,
         assert put(guard, shared_dsn, name, lease["grant"]) == "stale_fence"
 
 
+@pytest.mark.matrix
 def test_background_work_recovers_from_failures(cluster, client, postgres, dsn, run, name, monkeypatch):
     lease, topics = run.acquire(f"item/{name}"), "SELECT topic FROM ringfence.outbox"
     post = Mock(side_effect=ringfence.Unavailable("down"))

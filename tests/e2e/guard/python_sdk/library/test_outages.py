@@ -43,6 +43,7 @@ def test_silent_connection_is_replaced(shared_dsn, cleanup):
         assert link.rows("SELECT pg_backend_pid()") != [(pid,)]
 
 
+@pytest.mark.matrix
 def test_first_write_to_a_database_does_not_block_other_resources(dsn):
     def write_another(write):
         assert put(guard, dsn, "b", grant_for("b")) == "created"
@@ -125,7 +126,7 @@ def test_flask_view_that_cannot_connect_is_busy(guard, unreachable, name):
     assert app.test_client().put(f"/{name}", headers=headers_for(name)).status_code == 503
 
 
-@pytest.mark.matrix_except("False-False", "True-True")
+@pytest.mark.matrix
 @pytest.mark.parametrize("has_orm", [False, True])
 @pytest.mark.parametrize("is_pooled", [False, True])
 def test_statements_are_prepared_only_without_a_pooler(shared_dsn, name, cleanup, has_orm, is_pooled):

@@ -74,13 +74,13 @@ def handler(guard, grants, db, note):
     return Handler(guard, db, note)
 
 
-@pytest.mark.matrix_except("psycopg-*", "async session-commit")
+@pytest.mark.matrix_except("psycopg-commit")
 @pytest.mark.parametrize("form", ["commit", "block"])
 async def test_a_stale_handler_stops_at_its_commit(handler, form):
     await handler.assert_stops_only_if_stale(getattr(handler, form))
 
 
-@pytest.mark.matrix_except("commit-psycopg", "block-autocommit")
+@pytest.mark.matrix_except("commit-psycopg")
 @pytest.mark.parametrize("db", ["psycopg", "autocommit", "async session"], indirect=True)
 @pytest.mark.parametrize("form", ["commit", "block"])
 async def test_the_commit_of_an_atomic_route_is_checked_too(handler, form):
@@ -136,6 +136,7 @@ async def test_the_check_runs_under_the_guards_role(handler, role):
     await handler.assert_stops_only_if_stale(script)
 
 
+@pytest.mark.matrix_except("session")
 @pytest.mark.parametrize("db", ["psycopg", "session"], indirect=True)
 async def test_a_stale_change_that_the_handler_rolls_back_is_not_checked(handler, db, note):
     async def script():

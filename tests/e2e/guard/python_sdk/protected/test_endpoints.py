@@ -120,7 +120,7 @@ def after_read(client, note):
     return note.headers("note/**", versioned=False) | {POSITION: read.headers[POSITION]}
 
 
-@pytest.mark.matrix_except("bare", "fastapi_on_pool", "django")
+@pytest.mark.matrix_except("bare")
 def test_a_write_needs_a_current_read_and_is_replayed(client, note):
     stale = after_read(client, note)
     assert mutate(client, note, {}).json() == {"data": {"edit": {"text": "old!"}}}
@@ -140,7 +140,7 @@ def test_a_write_needs_a_current_read_and_is_replayed(client, note):
     assert found.headers["ringfence-guard"] == response.headers["ringfence-guard"]
 
 
-@pytest.mark.matrix_except("bare", "flask_on_scoped_session", "django")
+@pytest.mark.matrix_except("bare")
 def test_only_a_person_changes_a_row_outside_a_write(client, note):
     query = f"{{ edit(id: {note.id}) {{ text }} }}"
     assert error_of(mutate(client, note, BOT)) == (428, "precondition_required")

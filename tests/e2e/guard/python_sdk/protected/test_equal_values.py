@@ -85,6 +85,7 @@ HANDLERS = {
 }
 
 
+@pytest.mark.matrix
 def test_an_assigned_row_is_checked_and_keeps_its_values(farm):  # noqa: F811
     def write(handler, position):
         with Session(farm.engine) as db:

@@ -71,7 +71,7 @@ def is_direct(http, path):
     return "=" in http.get(path, headers=READ).headers[POSITION]
 
 
-@pytest.mark.matrix_except("prefixes0")
+@pytest.mark.matrix
 @pytest.mark.parametrize("prefixes", [("/items", "/drafts"), ("/drafts", "/items")])
 def test_each_path_of_a_router_has_its_own_resource(store, router, guard_routers, prefixes):
     guard_routers(app := including(router, *prefixes), direct={PATH: RESOURCE})
@@ -89,6 +89,7 @@ def test_each_path_of_a_router_has_its_own_resource(store, router, guard_routers
             assert store.put(store.headers("store/items/1") | {POSITION: positions}).status_code == status
 
 
+@pytest.mark.matrix
 def test_a_handlers_options_and_exclusion_hold_at_each_of_its_paths(store, router, guard_routers):
     options = {"PUT /items/{id}": {"summary": False, "resource": "store/prices/{id}"}}
     app = including(router, "/v1/items", "/items")
@@ -128,7 +129,7 @@ def test_a_later_route_is_closed_and_the_others_stay_guarded(store, router, guar
         assert store.put(store.stale_headers()).status_code == 412
 
 
-@pytest.mark.matrix_except("direct0")
+@pytest.mark.matrix
 @pytest.mark.parametrize("direct", [{}, {PATH: RESOURCE}, {"/items/{id:int}": RESOURCE}])
 def test_a_convertor_tells_a_key_from_a_slug(guard_routers, direct):
     app = app_with(*(f"{method} /items/{it}" for method in ("GET", "PUT") for it in ("{id:int}", "{slug}")))
@@ -147,6 +148,7 @@ def test_a_convertor_on_only_the_read_changes_no_resource(guard_routers):
     assert declared(TestClient(app)) == {"PUT /items/{key}": ("store/items/{key}", "edit")}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("name", "warns"), [("cents", True), ("item_id", False)])
 def test_another_column_in_direct_is_reported_at_startup(guard_routers, caplog, name, warns):
     guard_routers(

@@ -139,6 +139,7 @@ def bot(shop_dsn):
         yield Agent(http, grants)
 
 
+@pytest.mark.matrix
 def test_each_route_has_its_rows_resource_or_one_of_its_own(bot):
     routes = bot.http.get(DISCOVERY_PATH).json()["routes"]
     assert {(it["method"], it["path"]): (it["resource"], it["action"]) for it in routes} == {
@@ -227,6 +228,7 @@ def test_dependency_overrides_still_reach_included_routes(shop):
     assert TestClient(app).post("/api/products/").status_code == 200
 
 
+@pytest.mark.matrix
 def test_a_router_needs_install_and_closes_the_applications_other_routes(shop, shop_dsn):
     shop.guard = Guard(shop_dsn, agent=agent)
     shop.guard_routers(shop.products, options={"POST /": {"action": "create", "creates": True}})
@@ -332,6 +334,7 @@ def test_a_wrong_argument_names_its_remedy(shop, options, advice):
         shop.guard_routers(shop.app(), **options)
 
 
+@pytest.mark.matrix
 def test_an_async_handler_that_calls_another_meets_its_rules(shop, shop_dsn, bot):
     engine, app = create_async_engine(url_of(shop_dsn, "asyncpg"), poolclass=NullPool), FastAPI()
     checked = {"protected": True, "positions": True}

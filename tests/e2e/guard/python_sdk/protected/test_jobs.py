@@ -19,7 +19,7 @@ from jobs.workers.shop import reply_of
 from .support import SCHEMA
 
 
-@pytest.mark.matrix_except("python")
+@pytest.mark.matrix
 @pytest.mark.parametrize("sdk", SDKS)
 def test_no_attempt_repeats_half_a_write(sdk, make_cluster, binaries, postgres, cleanup, tmp_path):
     tenant, dsn, app = Tenant(make_cluster(1)), postgres.create_database(), flask.Flask(__name__)

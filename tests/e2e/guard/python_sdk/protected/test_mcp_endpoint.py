@@ -138,6 +138,7 @@ async def after_read(call, note):
     return note.headers("note/**", versioned=False) | {POSITION: read.headers[POSITION]}
 
 
+@pytest.mark.matrix_except("async, newest")
 async def test_a_tool_needs_a_current_read_and_its_replay_reaches_the_client(service, note):
     async with connect(service, "bot") as call, connect(service, "ann") as call_as_person:
         stale = await after_read(call, note)

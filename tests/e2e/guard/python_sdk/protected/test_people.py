@@ -192,7 +192,7 @@ def observe(store, application):
         return seen, store.rows(), list(application.trace)
 
 
-@pytest.mark.matrix_except("session needs a user-decorator", "async session-router")
+@pytest.mark.matrix_except("session needs a user-decorator")
 @pytest.mark.parametrize("guard", ["router", "decorator"])
 @pytest.mark.parametrize("case", CASES)
 def test_people_get_the_same_responses_rows_and_hooks_and_agents_can_write(store, case, guard):
@@ -213,6 +213,7 @@ def test_people_get_the_same_responses_rows_and_hooks_and_agents_can_write(store
         assert trace.index("enter") < trace.index("work") < trace.index("exit")
 
 
+@pytest.mark.matrix
 def test_an_agent_can_call_a_plain_handler_of_an_async_application(store):
     with TestClient(Application(store, "router", **CASES["async session"]).app) as http:
         assert http.post("/logout", headers=store.headers()).status_code == 204

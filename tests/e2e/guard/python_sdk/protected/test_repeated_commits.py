@@ -78,7 +78,7 @@ async def test_a_persons_commits_are_counted_on_each_driver(db, note):
         assert noted
 
 
-@pytest.mark.matrix_except("fastapi")
+@pytest.mark.matrix
 @pytest.mark.parametrize("stack", STACKS)
 def test_a_persons_request_closes_the_route_before_any_agent_is_hurt(store, stack):
     def edit_and_log(db, second):

@@ -94,7 +94,7 @@ def round_trips_of_a_write(store, counter):
     return counter.round_trips - before
 
 
-@pytest.mark.matrix_except("one statement-psycopg")
+@pytest.mark.matrix
 @pytest.mark.parametrize("driver", ["session", "async", "psycopg"])
 @pytest.mark.parametrize(
     ("steps", "options", "expected"),
@@ -116,6 +116,7 @@ def test_a_write_takes_two_round_trips_besides_the_applications(
     assert (store.rows()[0][0], receipts) == (101 + WARM_UP_WRITES, 1 + WARM_UP_WRITES)
 
 
+@pytest.mark.matrix
 def test_a_direct_read_takes_one_more_than_its_handlers(store, serve, counter):
     serve(counter.dsn, "session", [])
     for _ in range(2):

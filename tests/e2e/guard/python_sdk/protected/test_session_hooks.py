@@ -67,7 +67,7 @@ def test_an_atomic_handlers_error_commits_nothing_but_keeps_the_loaded_objects(s
     assert loaded[0].id == 2  # As for logging middleware, after the session has closed.
 
 
-@pytest.mark.matrix_except("False-fastapi")
+@pytest.mark.matrix
 @SESSIONS
 @pytest.mark.parametrize("leaves_work", [False, True])
 def test_before_commit_sees_the_objects_of_each_commit_as_for_a_person(store, stack, leaves_work):
@@ -137,6 +137,7 @@ def test_a_dependency_can_undo_its_own_commit_after_a_rejection(store, stack):
     assert store.rows()[1] == []
 
 
+@pytest.mark.matrix
 @SESSIONS
 def test_another_session_can_log_a_rejected_write(store, stack):
     def log(db, second):
@@ -150,7 +151,7 @@ def test_another_session_can_log_a_rejected_write(store, stack):
     assert store.rows()[1] == ["reopened", "second"]
 
 
-@pytest.mark.matrix_except("commit-fastapi")
+@pytest.mark.matrix
 @SESSIONS
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_a_transaction_can_end_inside_a_savepoints_block(store, stack, end):
@@ -173,7 +174,7 @@ CHANGES = {
 }
 
 
-@pytest.mark.matrix_except("async", "flask")
+@pytest.mark.matrix_except("flask")
 @pytest.mark.parametrize("stack", STACKS)
 def test_a_change_in_a_second_session_is_rejected_and_never_commits(store, stack):
     def handler(db, second):

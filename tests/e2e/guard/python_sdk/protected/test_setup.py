@@ -82,6 +82,7 @@ def test_test_grants_have_fences_and_actions(note, grants):
     assert result(note.write(note.headers() | limited)) == (403, "action_not_permitted")
 
 
+@pytest.mark.matrix
 def test_only_agents_wait_for_the_cluster(make_cluster, shared_dsn, note):
     def write(headers):
         route = Route("note/{id}", "edit", protected=True)

@@ -156,6 +156,7 @@ def test_the_owner_chooses_the_resources_of_a_renamed_table(dsn, postgres):
     assert postgres.sql(dsn, PROTECTED) == "food/tags/{id}"
 
 
+@pytest.mark.matrix
 @pytest.mark.anyio
 async def test_sqlmodel_on_asyncpg(dsn, postgres):
     class Base(sqlmodel.SQLModel, registry=registry()):

@@ -119,6 +119,7 @@ async def test_an_async_handler_cannot_catch_that_refusal(farm, barns):
             await farm.guard.execute_async(db, ROUTE, farm.request(), handler)
 
 
+@pytest.mark.matrix
 def test_each_tenant_has_its_own_resources_and_keeps_a_name_that_it_has(farm):
     table("regions", metadata := MetaData())
     table("sheds", metadata, schema="tenant")
@@ -153,6 +154,7 @@ def test_a_map_for_models_without_a_schema(farm):
     assert farm.write(silos.insert().values(id=1), engine=engine) == CREATED
 
 
+@pytest.mark.matrix
 def test_a_part_with_an_optional_parent_belongs_to_it_while_it_has_one(farm):
     fields = table("fields", metadata := MetaData())
     cows = table("cows", metadata, Column("field_id", ForeignKey("fields.id")))
@@ -176,6 +178,7 @@ def test_a_part_with_an_optional_parent_belongs_to_it_while_it_has_one(farm):
     assert farm.write(cows.update().values(field_id=1)) == farm.write(cows.delete()) == CREATED
 
 
+@pytest.mark.matrix
 def test_only_a_time_that_every_update_sets_is_ignored(farm):
     times = Column("due", DateTime), Column("changed", DateTime, onupdate=func.now())
     crops = table("crops", metadata := MetaData(), *times, Column("edits", Integer, onupdate=text("1")))

@@ -168,6 +168,7 @@ def test_a_second_commit_needs_atomic(note, grants, atomic):
     assert atomic or b"`atomic`" in response.body
 
 
+@pytest.mark.matrix
 def test_an_old_schema_fails_clearly(dsn):
     with (
         local_grants(guard := Guard(dsn, agent=agent_of)) as grants,
@@ -198,6 +199,7 @@ def test_discovery_has_the_options_only_if_they_are_set(guard, note):
     assert {name: first[name] for name in first.keys() - second.keys()} == added
 
 
+@pytest.mark.matrix
 def test_a_router_of_fastapi_asks_for_the_rows_of_a_bulk_edit(shop):
     shop.guard_routers(app := shop.app(), direct=DIRECT, summary=True)
     with local_grants(shop.guard) as grants, TestClient(app) as http:
