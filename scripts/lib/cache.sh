@@ -8,19 +8,19 @@ build_cache=$cache/builds
 # has_key ENTRY KEY
 has_key() { [[ -f $1/key && $(<"$1/key") == "$2" ]]; }
 
-# Cargo does not notice a change of the wrapper.
-compiler() { rustc -vV && sha256sum scripts/lib/{rustc-for-tests,metadata.sh}; }
+# Cargo does not notice a change of the wrapper, and it watches the clippy.toml of the checkout that made the build.
+compiler() { rustc -vV && sha256sum scripts/lib/rustc-for-tests clippy.toml; }
 
 size_kib() { du -skc "$@" | tail -n 1 | cut -f1; }
 
 # Cargo itself finds what another lockfile or profile has outdated. Does nothing in a checkout that has a build already.
 restore_builds() {
   local file
-  [[ ! -e target/debug && ! -e target/lints ]] && has_key "$build_cache" "$(compiler)" || return 0
+  [[ ! -e target/debug ]] && has_key "$build_cache" "$(compiler)" || return 0
   # Cargo never removes unused output, so the cache starts again once it has tripled.
-  (($(size_kib "$build_cache"/{debug,lints}) < 3 * $(<"$build_cache/first-size"))) || return 0
+  (($(size_kib "$build_cache/debug") < 3 * $(<"$build_cache/first-size"))) || return 0
   echo "reusing the builds in $build_cache"
-  cp -a "$build_cache"/{debug,lints,first-size} target
+  cp -a "$build_cache"/{debug,first-size} target
   # Cargo compares modification times, so only an unchanged file gets its earlier one.
   git ls-files -z | while IFS= read -rd '' file; do
     if cmp -s "$file" "$build_cache/sources/$file"; then
@@ -34,11 +34,11 @@ restore_builds() {
 }
 
 save_builds() {
-  [[ -f target/first-size ]] || size_kib target/{debug,lints} >target/first-size
+  [[ -f target/first-size ]] || size_kib target/debug >target/first-size
   rm -rf "$build_cache/key" "$build_cache" &&
     mkdir -p "$build_cache/sources" &&
     git ls-files -z | xargs -0 cp -a --parents -t "$build_cache/sources" &&
-    cp -a target/{debug,lints,first-size} "$build_cache" &&
+    cp -a target/{debug,first-size} "$build_cache" &&
     compiler >"$build_cache/key"
 }
 

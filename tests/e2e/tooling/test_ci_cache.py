@@ -10,10 +10,10 @@ from harness import REPOSITORY
 FILES = """
     Cargo.lock scripts/setup scripts/lib/debian.sh tests/requirements.txt tests/constraints.txt
     examples/agents/requirements.txt sdk/python/pyproject.toml web/package-lock.json
-    scripts/lib/quick_start.py scripts/lib/rustc-for-tests scripts/lib/metadata.sh
+    scripts/lib/quick_start.py scripts/lib/rustc-for-tests clippy.toml
 """
 INSTALL = """
-    mkdir -p target/{debug,lints,python,tools/bin} web/node_modules
+    mkdir -p target/{debug,python,tools/bin} web/node_modules
     echo built >target/debug/program
     echo "echo '$PWD/target'" >target/tools/bin/tool
     chmod +x target/tools/bin/tool
@@ -57,5 +57,6 @@ def test_builds_survive_a_new_lockfile_until_unused_output_has_piled_up(in_new_c
     assert in_new_checkout("third", "restore_builds; ls target") == []
 
 
-def test_builds_are_dropped_if_the_compilers_wrapper_changes(in_new_checkout):
-    assert in_new_checkout("second", "echo >scripts/lib/rustc-for-tests; restore_builds; ls target") == []
+@pytest.mark.parametrize("file", ["scripts/lib/rustc-for-tests", "clippy.toml"])
+def test_builds_are_dropped_if_the_compilers_settings_change(in_new_checkout, file):
+    assert in_new_checkout("second", f"echo >{file}; restore_builds; ls target") == []

@@ -20,7 +20,7 @@ echo "check: ${0##*/} $*"
 @pytest.fixture
 def ci(tmp_path):
     clone = tmp_path / "clone"
-    for directory in (".ci", "scripts/lib", "target/lints"):
+    for directory in (".ci", "scripts/lib"):
         (clone / directory).mkdir(parents=True)
     for file in (".ci/run", "scripts/lib/env.sh"):
         shutil.copy(REPOSITORY / file, clone / file)
@@ -60,7 +60,12 @@ def test_a_wrong_directory_is_an_error(ci):
 
 @pytest.mark.parametrize(
     ("failing", "printed"),
-    [("test", "ran lints"), ("lints", "ran lints"), ("lint-python", "the Rust checks so far")],
+    [
+        ("test", "ran lints"),
+        ("lints", "ran lints"),
+        ("lint-python", "ran lint-typescript"),
+        ("deny", "so far"),
+    ],
 )
 def test_a_failed_run_prints_the_log_of_the_lints(ci, failing, printed):
     result = ci(FAILING=failing)
@@ -80,7 +85,7 @@ def test_the_jobs_on_github_make_the_checks_of_a_whole_run(ci):
 
     suites = re.findall(r"(?m)^(\w+)_tests\(\)", (REPOSITORY / "scripts/test").read_text())
     parts = {f"test --all {suite}" for suite in suites if suite != "run_basic"}
-    assert on_github == checks() - {"test --all"} | parts
+    assert on_github == {each.removesuffix("--built") for each in checks() - {"test --all"}} | parts
 
 
 @pytest.mark.parametrize(
