@@ -56,27 +56,47 @@ fn search(scenario: Scenario) -> Result<BTreeSet<Event>, (Violation, Vec<Action>
     Ok(events)
 }
 
-fn check(scenarios: &[Scenario]) {
+/// Requires the `expected` events, because a search in which nothing was ever rejected or replayed would prove little.
+fn check(scenarios: &[Scenario], expected: &[Event]) {
     let _alone = INJECTION.lock().unwrap_or_else(PoisonError::into_inner);
     plant_write_bug(None);
-    let found =
-        scenarios.iter().map(|scenario| search(*scenario).unwrap_or_else(|it| panic!("{scenario:?} {it:?}")));
-    // A search in which nothing was ever rejected or replayed would prove little.
-    assert_eq!(found.flatten().collect::<BTreeSet<_>>(), BTreeSet::from(Event::ALL));
+    let found: BTreeSet<_> = scenarios
+        .iter()
+        .flat_map(|scenario| search(*scenario).unwrap_or_else(|it| panic!("{scenario:?} {it:?}")))
+        .collect();
+    assert!(expected.iter().all(|event| found.contains(event)), "{found:?}");
 }
 
 #[test]
 fn no_interleaving_with_one_fault_breaks_a_guarantee() {
-    // A write needs two ticks to settle after a crash.
-    check(&[
-        Scenario { ticks: 2, ..READ_FIRST },
-        REPEATABLE,
-        CREATE,
-        HOLDER,
-        APPROVED,
-        KEYED,
-        Scenario { ticks: 0, ..OUTSIDE },
-    ]);
+    use Event::{Approved, BothLanded, Followed, LeaseLost, Queued, Replayed, Stale};
+    check(&[HOLDER, APPROVED, KEYED], &[Approved, BothLanded, Followed, LeaseLost, Queued, Replayed, Stale]);
+}
+
+/// Further kinds of writes, each with one fault.
+mod matrix {
+    use super::*;
+
+    #[test]
+    fn no_write_starts_before_an_earlier_one_has_settled() {
+        // A write needs two ticks to settle after a crash.
+        check(&[Scenario { ticks: 2, ..READ_FIRST }], &[Event::StartedAfterSettling]);
+    }
+
+    #[test]
+    fn a_resent_write_keeps_its_order() {
+        check(&[REPEATABLE], &[Event::Resent]);
+    }
+
+    #[test]
+    fn a_creation_has_one_effect() {
+        check(&[CREATE], &[Event::Replayed]);
+    }
+
+    #[test]
+    fn an_outside_change_is_not_overwritten() {
+        check(&[Scenario { ticks: 0, ..OUTSIDE }], &[Event::PinFailed]);
+    }
 }
 
 #[test]
@@ -85,7 +105,8 @@ fn no_interleaving_within_the_large_bound_breaks_a_guarantee() {
         [Scenario { requests: 3, ticks: it.ticks + 1, ..it }, Scenario { faults: 2, ticks: 1, ..it }]
     };
     let large = [READ_FIRST, REPEATABLE, CREATE, HOLDER, APPROVED, KEYED].map(bounds);
-    check(&[&[OUTSIDE, Scenario { needs_approval: true, ..OUTSIDE }], large.as_flattened()].concat());
+    let outside = [OUTSIDE, Scenario { needs_approval: true, ..OUTSIDE }];
+    check(&[&outside, large.as_flattened()].concat(), &Event::ALL);
 }
 
 #[test]

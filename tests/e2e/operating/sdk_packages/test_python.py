@@ -114,5 +114,5 @@ def test_python_3_10(source, tmp_path, cluster_dir, binaries):
     guide = programs(REPOSITORY / "docs/guides/pytest.md")
     (tmp_path / "test_guide.py").write_text("".join(program.code for program in guide.values()))
     for tests in ("test_guide.py", REPOSITORY / "tests/e2e/leases/python_client"):
-        command = [python, "-m", "pytest", tests, "-m", "not long", "--basetemp=temp", "--tb=short"]
+        command = [python, "-m", "pytest", tests, "-m", "matrix or not long", "--basetemp=temp", "--tb=short"]
         run(*command, cwd=tmp_path, RINGFENCE_BIN_DIR=str(binaries.ringfence.parent))

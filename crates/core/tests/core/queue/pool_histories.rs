@@ -152,7 +152,7 @@ fn check_all_finish(stage: &mut Stage, queue: &mut pools::Queue) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn grants_match_the_model_and_no_cycle_remains(

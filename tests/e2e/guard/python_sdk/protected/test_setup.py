@@ -54,10 +54,43 @@ def test_a_migration_on_another_database_fails_clearly():
         migrate(db)
 
 
-@pytest.mark.parametrize("project", ["django_project", "django_shop"])
-def test_django_project(dsn, project):
-    command = [sys.executable, "-m", "django", "test", "--settings", "settings"]
+DJANGO_RULES = {
+    "django_project": [
+        "test_commit_checks.CommitChecks.test_a_stale_view_stops_at_its_commit",
+        "test_commits.Commits.test_the_views_own_4xx_is_replayed",
+        "test_commits.Commits.test_only_a_person_writes_through_a_get",
+        "test_effects.Effects.test_a_refund_after_the_read_stops_the_payment",
+        "test_habits.Habits.test_an_inner_view_keeps_its_action_and_approval",
+        "test_sharing.Sharing.test_agents_write_only_to_guarded_and_listed_views",
+        "test_views.WithCommits.test_a_persons_edit_makes_the_agent_read_again",
+        "test_views.WithCommits.test_a_position_is_checked",
+        "test_views.WithCommits.test_only_people_write_through_another_alias",
+    ],
+    "django_shop": [
+        "test_other_databases.OtherDatabases.test_only_a_person_updates_or_deletes_there",
+        "test_requests.Requests.test_a_held_route_asks_again_for_its_cascade",
+        "test_router.Router.test_a_cascade_spares_an_unseen_row",
+        "test_router.Router.test_a_sale_stops_a_nested_quantity_but_not_a_price",
+        "test_router.Router.test_a_bulk_write_needs_a_direct_read_of_an_edited_row",
+        "test_summaries.Summaries.test_a_bulk_write_waits_only_for_the_rows_that_it_changes",
+    ],
+}
+
+
+def run_django_tests(dsn, project, *labels):
+    command = [sys.executable, "-m", "django", "test", "--settings", "settings", *labels]
     subprocess.run(command, cwd=Path(__file__).parent / project, env=environment({"DSN": dsn}), check=True)
+
+
+@pytest.mark.parametrize("project", DJANGO_RULES)
+def test_django_rejects_stale_and_unapproved_writes(dsn, project):
+    run_django_tests(dsn, project, *DJANGO_RULES[project])
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("project", DJANGO_RULES)
+def test_django_project(dsn, project):
+    run_django_tests(dsn, project)
 
 
 def test_only_the_guard_under_test_accepts_test_grants(dsn):
