@@ -135,7 +135,6 @@ def test_only_a_forced_push_is_marked(open_console, tenant, request):
     check_appearance(page, "forced-push")
 
 
-@pytest.mark.matrix
 def test_an_allowance_covers_the_request_and_the_next_writes(open_console, tenant, start):
     tenant.set_rules({"scope": "notes/**", "actions": ["replace"], "approval_after": 1})
     agent = start()

@@ -10,8 +10,6 @@ from approvals.rules.tenant import Tenant
 from .browser import check_appearance
 from .scenarios import approval_page, approve, button, pending
 
-pytestmark = pytest.mark.matrix
-
 
 def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     cluster = make_cluster()
@@ -37,6 +35,7 @@ def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     expect(on_follower.get_by_text("Out of date")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_a_failover_to_another_host_name_asks_for_a_sign_in_and_keeps_the_page(make_cluster, open_console):
     cluster = make_cluster()
     tenant, lost, other = Tenant(cluster), *cluster.followers()
@@ -56,6 +55,7 @@ def test_a_failover_to_another_host_name_asks_for_a_sign_in_and_keeps_the_page(m
     expect(page.get_by_text("Approved by")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, followers = Tenant(cluster), cluster.leader(), cluster.followers()
@@ -85,6 +85,7 @@ def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_consol
     assert tenant.state(operation) == "canceled"
 
 
+@pytest.mark.matrix
 def test_a_node_that_hangs_is_reported(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver", fresh=True)
@@ -107,6 +108,7 @@ def deny_quorum(route):
     route.fulfill(json=route.fetch().json() | {"quorum": False})
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("role", "heartbeat", "fail"),
     [
@@ -128,6 +130,7 @@ def test_one_failed_heartbeat_is_not_reported_as_an_outage(open_console, role, h
     assert page.evaluate("states") == []
 
 
+@pytest.mark.matrix
 def test_the_outage_banner_is_accessible(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver", fresh=True)
@@ -137,6 +140,7 @@ def test_the_outage_banner_is_accessible(open_console, tenant):
     check_appearance(page, "offline")
 
 
+@pytest.mark.matrix
 def test_an_open_page_sends_about_one_and_a_half_requests_a_second(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver")

@@ -218,7 +218,6 @@ def test_names_and_values_cannot_pass_for_labels(review, make_agent):
     assert_no_overflow(card.page)
 
 
-@pytest.mark.matrix_except("none")
 @pytest.mark.parametrize(
     "marker", [{}, {"!": 1, "$gateway": {"request": "GET /x"}}], ids=["none", "not first"]
 )

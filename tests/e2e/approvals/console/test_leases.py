@@ -140,7 +140,6 @@ def test_revoke_needs_confirmation_and_is_audited(tenant, open_console):
     assert (record["principal"], record["reason"]) == ("admin:admin", "hung deploy")
 
 
-@pytest.mark.matrix
 def test_break_glass_names_the_holders_and_can_be_released(tenant, open_console):
     ended = [
         holder(tenant, "inner", "db/orders/eu/7", "shared"),
@@ -165,7 +164,6 @@ def test_break_glass_names_the_holders_and_can_be_released(tenant, open_console)
     assert read_lease(tenant, {"id": record["lease"]})["reason"] == "released"
 
 
-@pytest.mark.matrix
 def test_a_freeze_of_a_scope_or_of_everything_is_shown_until_it_is_lifted(tenant, open_console):
     _, operation = pending(tenant)
     page = open_console("/ui/leases", "approver")

@@ -15,8 +15,6 @@ from .tab import navigate
 from .test_activity import verdict
 from .test_duplicates import expect_verdict, wait_for_receipts
 
-pytestmark = pytest.mark.matrix
-
 RESTORED = "The cluster was restored at"
 DONE, FAILED, LOST, QUEUED = (f"{name}-7f3a9c1e-5d2e44b0" for name in ("done", "failed", "lost", "queued"))
 
@@ -68,6 +66,7 @@ def test_only_an_operation_that_finished_before_the_backup_is_exact(make_cluster
         expect(page.get_by_text(RESTORED)).to_contain_text("it may have been executed")
 
 
+@pytest.mark.matrix
 def test_a_gateway_write_that_was_sent_again_is_not_executed_once(
     make_cluster, make_agent, open_console, tmp_path
 ):

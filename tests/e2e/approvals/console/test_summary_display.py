@@ -171,7 +171,6 @@ def test_a_request_has_no_empty_fields_and_explains_the_last_change(open_console
         expect(definition(page, "Last change")).to_contain_text(text)
 
 
-@pytest.mark.matrix
 def test_a_value_that_is_not_bound_is_marked(show):
     columns = [{"name": "account", "new": "DE11"}, {"name": "created", "new": "2030-01-02 12:00:00+00"}]
     payout = {"table": "public.payout", "change": "inserted", "resource": "payout/7", "columns": columns}

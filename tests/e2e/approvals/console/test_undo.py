@@ -16,8 +16,6 @@ from .test_changes import lines, put
 from .test_changes import notes as notes
 from .test_untrusted_text import MARKUP
 
-pytestmark = pytest.mark.matrix
-
 LABELS = {
     "restore": "Restore",
     "delete": "Delete",
@@ -80,6 +78,7 @@ def test_a_runs_page_shows_the_same_plan_as_the_cli(open_console, tenant, make_g
     check_appearance(page, "run-undo")
 
 
+@pytest.mark.matrix
 def test_the_plan_of_an_active_run_loads_on_request_and_skips_empty_pages(open_console, tenant):
     run, cursors = Run(tenant).id, []
     # Only a run that has used a gateway has a plan.

@@ -189,7 +189,6 @@ def test_a_handler_in_autocommit_mode_asks_for_each_kind_of_held_change(bank):
     assert bank.ports() == ["uplink"] and value(bank.db, "SELECT count(*) FROM devices") == 1
 
 
-@pytest.mark.matrix_except("python")
 def test_a_run_once_function_whose_rows_are_held_stays_open_and_names_the_remedy(bank):
     bank.db.execute("INSERT INTO accounts VALUES ('audited')")
     first = bank.once("account/audited", "credit", "POST", "/accounts/audited/credits")
