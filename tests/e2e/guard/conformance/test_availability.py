@@ -160,7 +160,6 @@ def test_writes_get_503_until_the_database_has_a_primary(deployment):
     assert deployment.charges() == []
 
 
-@pytest.mark.matrix
 @each_language(TYPESCRIPT, "python/fastapi_psycopg", further=pytest.mark.long)
 def test_service_works_behind_pgbouncer_in_transaction_mode(deployment, cleanup):
     deployment.service.process.kill()

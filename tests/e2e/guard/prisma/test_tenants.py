@@ -9,7 +9,7 @@ from harness import REPOSITORY
 STACKS = ["Express Prisma", "Express Prisma7", "Express pg", "Express Drizzle", "Fastify pg", "Hono pg"]
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("Express Prisma-0")
 @pytest.mark.parametrize(
     ("case", "seed"),
     [

@@ -125,13 +125,11 @@ def test_the_rows_that_match_a_filter_are_bound(inventory, table, fill, change, 
     assert problem_after(inventory, handler, CHOOSE_OTHER) == OTHER_ROWS.format(table)
 
 
-@pytest.mark.matrix
 def test_the_resource_that_gains_a_part_is_bound(inventory):
     handler = f"INSERT INTO lines (device) VALUES ({CHOSEN})"
     assert "the column device of public.lines" in problem_after(inventory, handler, CHOOSE_OTHER)
 
 
-@pytest.mark.matrix
 def test_one_approved_row_does_not_stand_for_two(inventory):
     insert = "INSERT INTO payouts (account, cents) VALUES (NULL, {}), (NULL, {})"
     attempt = approve(inventory, insert.format(1, 900))
@@ -166,7 +164,6 @@ def test_a_column_that_is_not_shown_is_bound(inventory, definition, copied):
     assert problem_after(inventory, handler, CHOOSE_OTHER) == DIFFERS.format("hidden")
 
 
-@pytest.mark.matrix
 def test_new_rows_cannot_exchange_their_children(inventory):
     def pay(*payouts):
         return ";".join(
@@ -293,7 +290,7 @@ def test_many_shown_values_fit_into_the_seal(inventory):
     assert inventory.run(attempt, handler)["outcome"] == OK
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("24")
 @pytest.mark.parametrize("last", [23, 24])
 def test_an_approval_from_before_the_upgrade_asks_once_more(empty, last):
     empty.execute(migrations("00[01]*") + migrations(f"002[0-{last - 20}]*"))

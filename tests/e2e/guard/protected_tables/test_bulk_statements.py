@@ -163,7 +163,6 @@ def test_agent_is_checked_after_a_large_statement_in_its_transaction(store: Data
         assert write(store, request(seen, "product/1"), EDIT)["version"] == seen + 1
 
 
-@pytest.mark.matrix
 def test_write_that_is_admitted_during_a_large_statement_fails(store: Database) -> None:
     attempt = Jsonb(request(version(store, "product/1"), "product/1"))
     admit = f"WITH raised AS ({RAISE} RETURNING 1) SELECT ringfence.enter(%s, 'product/1') FROM raised"

@@ -70,7 +70,6 @@ def test_a_new_table_is_rejected_at_once(agent, person):
     assert common_write(agent, f"{UPDATE} INSERT INTO stock VALUES (2)")["outcome"] == OK
 
 
-@pytest.mark.matrix
 def test_a_table_that_has_lost_its_triggers_is_rejected_although_it_is_not_on_the_list(agent, person):
     person.execute("DROP TRIGGER ringfence_record ON notes")
     handler = f"{UPDATE} UPDATE notes SET body = 'lost' WHERE id = 1"

@@ -74,7 +74,7 @@ def test_reads_of_other_resources_and_databases_do_not_conflict(agent, person, s
     )
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("item/2")
 @pytest.mark.parametrize("read", ["item/1", "item/2"])
 def test_change_during_the_handler_conflicts(agent, person, seen, read):
     with transaction(agent) as result:
@@ -177,7 +177,7 @@ def test_one_of_two_writes_that_have_read_each_others_resource_passes(agent, per
     assert other.result()["changes"][0]["edits"][0]["columns"] == ["products.price"]
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("edit")
 @pytest.mark.parametrize("statement", [PRICE, "INSERT INTO products VALUES (1{})"], ids=["edit", "creation"])
 def test_write_yields_to_an_open_one_that_changes_what_it_has_read(agent, connect, seen, statement):
     reads = ("product/1", "product/2", "product/11", "product/12")

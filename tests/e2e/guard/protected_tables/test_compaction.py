@@ -46,7 +46,6 @@ def test_maintenance_keeps_the_writer_of_a_run_apart(agent, person, edit_is_seen
     assert save(agent, seen, WRITER) == (OK if edit_is_seen else STALE)
 
 
-@pytest.mark.matrix
 def test_a_sum_of_own_changes_does_not_offset_those_of_others(agent, person):
     for _ in range(9):
         assert save(agent, position(agent), WRITER) == OK

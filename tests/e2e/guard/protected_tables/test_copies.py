@@ -67,7 +67,6 @@ def test_a_test_can_accept_its_copy(empty, clone):
     assert write(copy, request(version(copy)))["outcome"] == OK
 
 
-@pytest.mark.matrix
 def test_the_upgrade_is_no_restore_and_hides_none(empty, clone):
     empty.execute(TABLES + SCHEMA_0_2_0)
     empty.execute(PROTECT)

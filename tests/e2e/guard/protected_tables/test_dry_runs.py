@@ -294,7 +294,6 @@ def test_an_old_summary_does_not_fit_new_data(inventory, person, edit, fields, c
     assert (result["outcome"], result.get("resources")) == (STALE if conflicts else OK, conflicts)
 
 
-@pytest.mark.matrix
 def test_only_the_writer_of_the_dry_run_may_change_its_resources_meanwhile(inventory):
     def attempt(writer, *held):
         positions = f"{position(inventory.database)},writer={writer * 32}"
@@ -316,7 +315,6 @@ def test_a_summary_needs_a_write_that_the_database_checks(inventory, fields):
         inventory.run(inventory.attempt(**fields), PRICE)
 
 
-@pytest.mark.matrix
 def test_a_restart_between_the_dry_run_and_the_write_needs_a_new_approval(inventory):
     attempt = inventory.approve(inventory.attempt("device/**"), PRICE)
     # PostgreSQL empties this table in a crash recovery.

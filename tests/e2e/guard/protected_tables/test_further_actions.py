@@ -173,7 +173,6 @@ def test_covered_row_must_be_leased_and_not_denied(agent, attempt, check_stateme
     assert delete(deny("comment/21"), rule("comment/**")) == OK
 
 
-@pytest.mark.matrix
 def test_statement_for_a_covered_row_does_not_overrule_its_denial(agent, attempt):
     covering = approved(under(attempt(**COMMENTS), deny("comment/11")), resource="comment/11")
     assert write(agent, covering, edit(11, "comments"))["outcome"] == HELD

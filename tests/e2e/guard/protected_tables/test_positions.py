@@ -60,7 +60,6 @@ def test_unseen_change_conflicts_until_it_is_read_directly(agent, person, seen, 
     assert outcome(agent, handler, seen, *(f"{each}={position(agent)}" for each in conflicts)) == OK
 
 
-@pytest.mark.matrix
 def test_truncation_conflicts_with_a_resource_that_it_may_have_deleted(agent, person):
     person.execute(CREATE)
     seen = position(agent)
@@ -161,7 +160,6 @@ def test_own_changes_do_not_conflict_although_each_write_compacts(agent, seen, r
     assert outcome(agent, EDIT, seen, WRITER.replace("a", "b"), resource=resource) == STALE
 
 
-@pytest.mark.matrix
 def test_compaction_keeps_a_conflict_and_makes_none(agent, person, seen):
     person.execute(EDIT * 9 + SALE * 9)
     later = position(agent)
@@ -276,7 +274,7 @@ def test_sales_are_disregarded_only_if_the_route_declares_it(agent, person, seen
     assert result["outcome"] == OK
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("product/1")
 @on_both_routes
 def test_sale_that_also_edits_is_not_independent(agent, resource):
     for change in (SALE + EDIT, "UPDATE products SET quantity = 0, price = 0"):
@@ -318,7 +316,6 @@ def test_approved_write_must_pass_with_the_positions_of_its_request(agent, perso
     assert send(position(agent), {"read_positions": asked}) == STALE
 
 
-@pytest.mark.matrix
 def test_nested_write_leaves_the_check_in_force(agent, person, seen):
     person.execute(EDIT)
     with guarded(agent, checked(seen)) as result:

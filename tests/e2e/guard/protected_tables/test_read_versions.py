@@ -138,7 +138,6 @@ def test_response_of_a_write_has_no_version(agent, read):
         assert ";" not in admit(agent, checked(read, resource="product/1"))["position"]
 
 
-@pytest.mark.matrix
 def test_approval_keeps_the_version_of_its_request(agent, person, read):
     def send(header, statement):
         return write(agent, approved(checked(header, resource="product/1"), statement), EDIT)["outcome"]
@@ -164,7 +163,6 @@ def test_if_match_alone_is_no_read_of_other_resources(agent, person):
     assert outcome(agent, EDIT + "INSERT INTO offers VALUES (8, 1)", **if_match(agent)) == OK
 
 
-@pytest.mark.matrix
 def test_if_match_alone_is_compared_at_every_check(agent, person):
     with transaction(agent) as early, agent.transaction(force_rollback=True):
         admit(agent, checked(**if_match(agent)))

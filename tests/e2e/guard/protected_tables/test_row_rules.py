@@ -219,7 +219,6 @@ def titles(requests):
     return [request.get("summary", {}).get("title") for request in requests]
 
 
-@pytest.mark.matrix
 def test_a_handler_asks_again_for_each_further_kind_of_held_change(inventory, agent):
     attempt = bulk(inventory, hold("edit", "delete"), hold("delete", scope="port/**"))
     ports = CHECK.join(f"DELETE FROM ports WHERE id = {row}" for row in (1, 2, 3))
@@ -332,7 +331,6 @@ def test_the_approval_of_a_route_covers_its_own_resource_and_what_it_creates(inv
     assert run(f"{PRICE}; {CREATE}")["outcome"] == run(other, covers=["device/2"])["outcome"] == OK
 
 
-@pytest.mark.matrix
 def test_a_statement_that_admission_did_not_need_is_checked_when_a_row_does(inventory):
     attempt = bulk(inventory, hold("delete"), resource="device/1")
     assert inventory.run(approved(attempt, {}, fingerprint="other"), DELETE)["outcome"] == MISMATCH
@@ -364,7 +362,6 @@ def test_a_route_with_summary_needs_a_statement_that_names_a_deletion(inventory)
     assert inventory.run(approved(attempt, request), DELETE)["outcome"] == OK
 
 
-@pytest.mark.matrix
 def test_the_deletions_of_an_earlier_grant_still_apply(inventory):
     attempt = bulk(inventory, summary=True)
     del attempt["grant"]["judges_rows"]

@@ -102,7 +102,6 @@ def test_partitions_rewrites_and_disabled_triggers_hide_no_change(agent, change)
     assert write(agent, request(version(agent)))["outcome"] == OK
 
 
-@pytest.mark.matrix
 def test_dump_keeps_the_checks_and_outdates_earlier_reads(agent, postgres, dsn):
     seen = write(agent, request(version(agent)))["version"]
     with owned_database(postgres) as copy, psycopg.connect(copy, autocommit=True) as restored:

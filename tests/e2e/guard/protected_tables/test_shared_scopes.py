@@ -72,7 +72,6 @@ def test_subtree_and_other_resources_do_not_conflict(agent, person, seen):
         assert outcome(agent, note_write(seen, "writer=" + "a" * 32, shared=shared)) == OK, shared
 
 
-@pytest.mark.matrix
 def test_compact_grant_is_checked(agent, person, seen):
     assert outcome(agent, note_write(seen)) == OK
     seen = position(agent)
@@ -119,7 +118,6 @@ def test_plain_update_is_checked_before_and_after_its_handler(agent, person):
     assert item_write(position(agent), lambda: agent.execute(UPDATE)) == OK
 
 
-@pytest.mark.matrix
 def test_write_yields_to_an_uncommitted_change(agent, person, seen):
     with person.transaction(force_rollback=True):
         person.execute(PRICE)

@@ -17,7 +17,6 @@ SHOWN = "SELECT show FROM ringfence.installed_recorders() WHERE relation = 'devi
 CENTS = [{"name": "cents", "old": "100", "new": "9"}]
 
 
-@pytest.mark.matrix
 def test_an_upgrade_keeps_versions_and_privileges_and_shows_no_value(empty, superuser):
     role = f"service_{uuid.uuid4().hex}"
     superuser.execute(f"CREATE ROLE {role} LOGIN")
@@ -36,7 +35,6 @@ def test_an_upgrade_keeps_versions_and_privileges_and_shows_no_value(empty, supe
         assert inventory.run(inventory.approve(inventory.attempt("port/**"), DELETE), DELETE)["outcome"] == OK
 
 
-@pytest.mark.matrix
 def test_a_dump_without_data_keeps_the_shown_columns_and_gets_its_own_key(empty, postgres):
     migrate(empty)
     Inventory(empty)

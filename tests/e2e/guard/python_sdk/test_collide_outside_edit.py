@@ -16,8 +16,6 @@ from werkzeug.serving import make_server
 
 from .library.support import url_of
 
-pytestmark = pytest.mark.matrix
-
 SCHEMA = """
     CREATE TABLE notes (id serial PRIMARY KEY, title text, label text);
     SELECT ringfence.protect('notes', 'note/{id}', ARRAY['label'])"""
@@ -95,6 +93,7 @@ def test_gate_fails_if_an_outside_edit_keeps_the_version(collide, dsn):
     assert (code, "1 unsafe" in output) == (1, True), output
 
 
+@pytest.mark.matrix
 def test_gate_takes_an_id_from_a_header_and_reports_a_missing_one(collide):
     code, output = collide("--gate", server_id={"from": "Location", "resource": "notes/new"})
     assert (code, "not tested: an edit by a writer without a grant" in output) == (0, True), output
@@ -103,6 +102,7 @@ def test_gate_takes_an_id_from_a_header_and_reports_a_missing_one(collide):
     assert (code, "check `server_id.from`" in output) == (1, True), output
 
 
+@pytest.mark.matrix
 def test_a_rival_that_meets_an_effect_in_progress_is_safe(collide):
     publish = {"name": "publish", "method": "POST", "path": "/notes/{id}/publish"}
     code, output = collide("--scenario=first-test", writes=[publish | {"body": {"title": "{value}"}}])

@@ -42,7 +42,7 @@ def test_python_example_catches_up_after_a_lost_connection(cluster, start_releas
     assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
 
 
-@pytest.mark.matrix_except("rust")
+@pytest.mark.matrix_except("rust", "fastapi")
 def test_statement_of_a_sibling_run_is_rejected(cluster, releases, name):
     resource, orchestrator = f"release/{name}", cluster.role("orchestrator")
     releases.put(name, cluster.run().acquire(resource, "optimistic")["grant"], CREATE).raise_for_status()

@@ -61,7 +61,7 @@ def test_adopted_unknown_effect_blocks_its_resource_until_it_is_resolved(databas
     assert write(database, NEW, resource="order/2")
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("own")
 @pytest.mark.parametrize("grant", [OLD, NEW], ids=["own", "adopted"])
 def test_write_that_may_have_escaped_blocks_only_its_key_and_its_business_key(database, grant):
     escaped = {"key": "escaped", "resource": "order/3", "business_key": "invoice"}

@@ -81,7 +81,6 @@ def test_preview_stores_nothing(psql, cluster, name):
     assert psql("TABLE ringfence.operations; TABLE ringfence.marks") == []
 
 
-@pytest.mark.matrix
 def test_message_of_the_stream_records_revocations_and_withdrawals(psql, run, name):
     attempt = attempt_for(run.acquire(f"release/{name}"))
     grant = attempt["grant"]

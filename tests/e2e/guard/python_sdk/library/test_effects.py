@@ -199,7 +199,6 @@ def test_no_effect_can_be_declared_only_after_the_deadline(guard, db, send, name
     assert outcome(guard.execute(db, PAY, request_for(name, {}), pay)) == "created"
 
 
-@pytest.mark.matrix
 def test_stable_key_is_that_of_the_rust_guard(cluster, dsn, run, name, tmp_path, cleanup):
     service, grant = Service("rust/axum", tmp_path, dsn, cluster.urls), run.acquire(f"note/{name}")["grant"]
     service.start()

@@ -91,7 +91,6 @@ def test_verified_grant_is_rejected_once_its_key_is_replaced(shared_dsn, name):
         wait_until("the key is replaced", lambda: put(guard, shared_dsn, name, grant) == "unauthenticated")
 
 
-@pytest.mark.matrix
 @pytest.mark.usefixtures("no_stream")
 def test_removed_keys_and_old_responses_are_dropped(postgres, dsn, name):
     client = Mock(jwks=Mock(return_value=JWKS))

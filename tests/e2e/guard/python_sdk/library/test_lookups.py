@@ -46,7 +46,6 @@ async def test_each_route_is_answered_by_its_own_guard(guard, db, dsn, name):
         assert (await client.get("/items/plain", headers=lookup_for(name))).status_code == 405
 
 
-@pytest.mark.matrix
 async def test_id_is_shared_by_the_guards_of_a_database_but_not_by_its_copy(postgres, name):
     async def id_at(dsn):
         with Guard(dsn, jwks=JWKS) as guard, psycopg.connect(dsn) as db:

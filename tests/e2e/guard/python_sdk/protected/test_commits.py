@@ -291,7 +291,7 @@ def test_the_marker_of_an_external_effect_survives_its_failure(note):
     assert (result(note.write(headers, handler, effect=effect)), note.text) == (UNKNOWN, "old!")
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("flask")
 @pytest.mark.parametrize("stack", STACKS)
 def test_a_handlers_own_4xx_after_its_commit_is_replayed(store, stack):
     def handler(db, _):

@@ -38,7 +38,6 @@ def test_only_the_writers_account_gets_the_response(serve, guard, engine, note):
     assert readers(client, note, headers) == ["bot", "bot2", "ann", None]
 
 
-@pytest.mark.matrix
 def test_a_dependency_names_the_account(shared_dsn, engine, note):
     def authenticate(authorization: Annotated[str, fastapi.Header()]):
         if authorization == "ann":

@@ -119,7 +119,6 @@ async def test_an_async_handler_cannot_catch_that_refusal(farm, barns):
             await farm.guard.execute_async(db, ROUTE, farm.request(), handler)
 
 
-@pytest.mark.matrix
 def test_each_tenant_has_its_own_resources_and_keeps_a_name_that_it_has(farm):
     table("regions", metadata := MetaData())
     table("sheds", metadata, schema="tenant")
