@@ -12,7 +12,7 @@ from harness import REPOSITORY, Api, wait_until
 from . import client_frames
 from .clock import SOON_AFTER_S
 from .dumps import as_left_by, restore_dump
-from .releases import PREVIOUS, RELEASES, oldest_and_newest, only
+from .releases import PREVIOUS, RELEASES, matrix_since, oldest_and_newest, only
 from .sdks import SDKS, run_worker
 from .state import assert_preserved, stable
 from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
@@ -84,7 +84,7 @@ def test_a_sled_guard_keeps_its_fences_and_keys(recent, expected, release, clean
     SLED.assert_stale(service, current)
 
 
-@oldest_and_newest("guard.sql.xz")
+@matrix_since("0.1.0")
 def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres, release):
     target, auditor = TARGETS["postgres"], cluster.role("auditor")
     db = restore_dump(postgres, release, "guard.sql.xz")
@@ -98,7 +98,7 @@ def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres
     wait_until("the audit journal has the receipts", delivered)
 
 
-@oldest_and_newest("signed-tokens.json")
+@matrix_since("0.1.0")
 def test_credentials_grants_and_statements_are_accepted(cluster, make_service, postgres, release):
     signed = release.read_json("signed-tokens.json")
     Api(cluster.urls, signed["credential"]).acquire("app/new")
@@ -109,7 +109,7 @@ def test_credentials_grants_and_statements_are_accepted(cluster, make_service, p
     assert_statement_admits_write(service, signed["key"], grant, statement)
 
 
-@oldest_and_newest("sdk-steps.json")
+@matrix_since("0.1.4")
 @pytest.mark.parametrize("sdk", SDKS)
 def test_an_sdk_skips_the_finished_steps_of_a_job(sdk, cluster, expected, release):
     first = release.read_json("sdk-steps.json")[sdk]

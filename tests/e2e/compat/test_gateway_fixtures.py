@@ -9,11 +9,11 @@ from harness import Api
 from harness.gateway import Gateway
 
 from . import ssh
-from .releases import oldest_and_newest
+from .releases import matrix_since
 from .shop import Write, assert_replays
 from .unfinished import Parties, Unfinished
 
-pytestmark = oldest_and_newest("gateway-writes.json.xz")
+pytestmark = matrix_since("0.1.1")
 
 
 @pytest.fixture

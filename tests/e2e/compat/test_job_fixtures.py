@@ -9,7 +9,7 @@ from harness import Api, wait_until
 
 from .clock import SOON_AFTER_S, backdated
 from .levels import wait_level_raised
-from .releases import matrix_since, matrix_with, oldest_and_newest
+from .releases import matrix_since, matrix_with
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.guarded_writes import GuardedWrites
 from .transparent.ready_jobs import ReadyJobs
@@ -65,7 +65,7 @@ def assert_canceled(orchestrator, job):
     orchestrator.call("POST", f"/v1/runs/{redone}/end", {"reason": "canceled"})
 
 
-@oldest_and_newest("archived-jobs.tar.xz")
+@matrix_since("0.1.5")
 def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, records, release, resume):
     histories = [(WaitingJobs, record) for record in records.values()]
     for level, kind, name in LATER_KINDS:

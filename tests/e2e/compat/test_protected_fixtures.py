@@ -9,7 +9,7 @@ from guard.protected_tables.support import OK, edit, request, version, write
 from guard.sql.support import judge
 
 from .dumps import as_left_by, restore_dump
-from .releases import matrix_since, oldest_and_newest
+from .releases import matrix_since
 from .state import assert_preserved
 
 
@@ -26,7 +26,7 @@ def db(postgres, release):
         yield db
 
 
-@oldest_and_newest("protected.sql.xz")
+@matrix_since("0.1.5")
 def test_versions_keys_and_checks_are_kept(db, written, release):
     versions = written["versions"]
     if release.level < 17:

@@ -9,14 +9,14 @@ from harness.selection import first_in_ci
 
 from .clock import SOON_AFTER_S, backdated
 from .levels import HOLD, wait_level_raised
-from .releases import PREVIOUS, oldest_and_newest
+from .releases import PREVIOUS, matrix_since
 from .waiters import Waiters
 
 # On a busy machine, a client can take longer to reconnect than the node keeps its position.
 ATTEMPTS = 4
 
 
-@oldest_and_newest("queue.tar.xz")
+@matrix_since("0.1.8")
 @pytest.mark.parametrize("level", first_in_ci("raised", "held"))
 def test_waiters_are_served_in_their_order(unpack_node, level):
     for _ in range(ATTEMPTS):

@@ -16,7 +16,7 @@ from .clock import SOON_AFTER_S, backdated
 from .freezes import Freezes
 from .levels import HOLD, MIN_SERVED_LEVEL, levels, wait_level_raised
 from .names import Names
-from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, oldest_and_newest, only, since
+from .releases import PREVIOUS, RELEASES, matrix_since, matrix_with, only, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
 from .webhooks import send_webhooks
@@ -64,7 +64,6 @@ def assert_export_is_readable(binaries, directory):
     assert_preserved([json.loads(line) for line in old], [json.loads(line) for line in new])
 
 
-@oldest_and_newest("node.tar.xz")
 def test_the_log_replays_to_the_same_state_and_journal(stored, expected, release):
     node = stored.nodes[0]
     node.config[HOLD] = PREVIOUS.level
@@ -119,7 +118,7 @@ def test_the_audit_journal_continues_the_old_chain(opened, expected):
     assert_chain_continues(opened, expected["audit_head"])
 
 
-@oldest_and_newest("compressed.tar.xz")
+@matrix_with("compressed.tar.xz")
 def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     cluster = unpack_node("compressed.tar.xz")
     for journal in ("audit", "archive"):
@@ -134,7 +133,7 @@ def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     assert_chain_continues(cluster, expected["audit_head"])
 
 
-@oldest_and_newest("feature-reads.json.xz")
+@matrix_since("0.1.1")
 def test_sessions_freezes_and_held_runs_are_kept(recent, release):
     for read in release.read_json("feature-reads.json.xz"):
         response = Api(recent.urls, read["token"]).send("GET", read["path"])

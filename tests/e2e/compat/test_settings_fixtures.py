@@ -15,7 +15,7 @@ from harness import reserve_port
 from operating.helm.chart import CHART
 
 from .clock import SOON_AFTER_S, backdated
-from .releases import PREVIOUS, oldest_and_newest
+from .releases import PREVIOUS, matrix_since
 from .state import assert_preserved
 
 
@@ -54,7 +54,7 @@ def add_modes(file):
     file.write_text(text)
 
 
-@oldest_and_newest("gateway-configs.tar.xz")
+@matrix_since("0.1.1")
 def test_a_gateway_configuration_handles_requests_as_before(binaries, release, tmp_path):
     checks = json.loads((release.unpack("gateway-configs.tar.xz", tmp_path) / "checks.json").read_text())
     assert {check["config"] for check in checks} == {file.name for file in tmp_path.glob("*.toml")}
@@ -92,7 +92,7 @@ def test_helm_upgrade_keeps_every_object_and_its_immutable_fields(overrides, tmp
             assert all(immutable_fields(old[name]) == immutable_fields(new[name]) for name in old)
 
 
-@oldest_and_newest("deployment.tar.xz")
+@matrix_since("0.1.1")
 def test_a_deployment_starts_and_issues_a_node(binaries, release, spawn, tmp_path):
     directory = release.unpack("deployment.tar.xz", tmp_path / "deployment")
     ports = {"7101": str(reserve_port()), "7201": str(reserve_port())}

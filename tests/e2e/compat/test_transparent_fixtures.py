@@ -8,7 +8,7 @@ from gateway.tools.hosts import RawHost, code
 from harness import Api
 
 from .clock import SOON_AFTER_S, backdated
-from .releases import matrix_since, matrix_with, oldest_and_newest, only
+from .releases import matrix_since, matrix_with, only
 from .shop import Write
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.guarded_writes import GuardedWrites
@@ -40,17 +40,17 @@ def resume(recent, written, tmp_path, cleanup):
     return run
 
 
-@oldest_and_newest("transparent-writes.json.xz")
+@matrix_since("0.1.2")
 def test_keys_replay_and_stale_reads_and_unknown_writes_still_block(resume, written):
     resume(History, written["tenants"])
 
 
-@oldest_and_newest("protections.json.xz")
+@matrix_since("0.1.3")
 def test_assignments_bases_budgets_locks_and_sessions_still_take_effect(resume, release):
     resume(Protections, release.read_json("protections.json.xz"))
 
 
-@oldest_and_newest("jobs.json.xz")
+@matrix_since("0.1.4")
 def test_jobs_keep_their_histories_and_continue(resume, release):
     resume(Jobs, release.read_json("jobs.json.xz"))
 
@@ -73,7 +73,7 @@ def test_ready_jobs_keep_their_options_and_approvals_keep_their_positions(resume
     resume(ReadyJobs, release.read_json("ready-jobs.json.xz"))
 
 
-@oldest_and_newest("guarded-writes.json.xz")
+@matrix_since("0.1.8")
 def test_read_positions_summaries_and_unapplied_calls_are_kept(resume, release):
     resume(GuardedWrites, release.read_json("guarded-writes.json.xz"))
 
@@ -110,17 +110,17 @@ def test_a_run_that_may_have_read_without_a_record_gets_no_positions(recent, wri
         assert ("ringfence-read-position" in upstreams.shop.writes[-1].headers) == (name == "new"), name
 
 
-@oldest_and_newest("undos.json.xz")
+@matrix_since("0.1.4")
 def test_a_run_is_undone_from_its_recorded_states(resume, release):
     resume(Undos, release.read_json("undos.json.xz"))
 
 
-@oldest_and_newest("owners.json.xz")
+@matrix_since("0.1.4")
 def test_commits_created_objects_and_copies_keep_their_owners(resume, release):
     resume(Owners, release.read_json("owners.json.xz"))
 
 
-@oldest_and_newest("settling.tar.xz")
+@matrix_since("0.1.2")
 def test_an_unknown_write_settles_after_the_upgrade(unpack_node, written, cleanup):
     cluster = unpack_node("settling.tar.xz")
     cluster.nodes[0].env |= backdated(SOON_AFTER_S)

@@ -12,7 +12,7 @@ from gateway.credentials.plugin import token_of
 from harness import Api, reserve_port, wait_until
 from harness.api import HTTP
 
-from .releases import oldest_and_newest, only
+from .releases import matrix_since, only
 from .state import assert_preserved
 
 
@@ -50,7 +50,7 @@ def relocate(old_root, root, url_pattern, url):
         file.write_text(re.sub(url_pattern, url, text))
 
 
-@oldest_and_newest("up.tar.xz")
+@matrix_since("0.1.0")
 def test_up_resumes_its_cluster(start_up, binaries, tmp_path, release):
     directory = release.unpack("up.tar.xz", tmp_path / "up")
     replace_ports(directory)
@@ -62,7 +62,7 @@ def test_up_resumes_its_cluster(start_up, binaries, tmp_path, release):
     assert "before-upgrade" in binaries.cli("run", "list", "--cluster-dir", directory).stdout
 
 
-@oldest_and_newest("gateway-add.tar.xz")
+@matrix_since("0.1.3")
 def test_up_serves_added_upstreams_and_installs_each_policy_once(start_up, shop, tmp_path, release):
     added = json.loads((release.unpack("gateway-add.tar.xz", tmp_path) / "added.json").read_text())
     directory = tmp_path / "project/ringfence-data"
@@ -83,7 +83,7 @@ def test_up_serves_added_upstreams_and_installs_each_policy_once(start_up, shop,
     assert {rule["scope"].split("/")[0] for rule in rules} == {"stripe"}
 
 
-@oldest_and_newest("gateway-programs.tar.xz")
+@matrix_since("0.1.5")
 def test_stored_programs_keep_their_variables_and_files(start_up, binaries, shop, tmp_path, release):
     added = json.loads((release.unpack("gateway-programs.tar.xz", tmp_path) / "added.json").read_text())
     relocate(added["root"], tmp_path, re.escape(added["url"]), shop.url)

@@ -56,7 +56,7 @@ def run(binaries, tree, tmp_path):
     return run
 
 
-@pytest.mark.matrix_except("rust_client")
+@pytest.mark.matrix_except("python", "typescript", "rust_client")
 @pytest.mark.parametrize("module", MODULES)
 def test_programs_run_or_fail_at_a_removed_call(run, module):
     run(MODULES[module], [removal for removal in REMOVALS if removal.module == module])

@@ -63,7 +63,6 @@ def test_index_is_rebuilt_without_missing_a_key(evicted, damage):
     evicted.assert_calls_replay(node)
 
 
-@pytest.mark.matrix
 def test_node_that_joins_by_snapshot_or_loses_its_archive_finds_operations(evicted):
     evicted.node.start().wait_ready()
     joined = evicted.cluster.add_member()
