@@ -83,7 +83,6 @@ def test_a_second_exec_works_and_gains_nothing(account, cluster, other):
     assert other.connection_count == 1
 
 
-@pytest.mark.matrix
 def test_a_second_confinement_cannot_add_a_host(account, other, public):
     probe = confined(f"{CURL} {other.url}", f"--host 127.0.0.1:{other.port}")
     assert "already confined" in account.only_unconfined(probe, f"--read {public}/bin/bwrap")

@@ -11,8 +11,6 @@ from gateway.real.support import TOOLS, program
 
 from .account import confined
 
-pytestmark = pytest.mark.matrix
-
 HUSKY = TOOLS / "husky/node_modules/husky"
 INSTALL = "npm ci --offline --no-audit --no-fund --no-update-notifier"
 COMMIT = "git commit -q --allow-empty -m second"
@@ -50,6 +48,7 @@ def test_the_hooks_run_and_changes_to_them_do_not_last(developer, node):
     assert developer.attempt(COMMIT).stderr == "checked\n"
 
 
+@pytest.mark.matrix
 def test_the_first_installation_is_reported(developer, node):
     finished = developer.attempt(confined(f"{INSTALL}; {COMMIT}", f"--read {node}"))
     assert finished.returncode == 0 and "checked" in finished.stderr and "core.hookspath" in finished.stderr

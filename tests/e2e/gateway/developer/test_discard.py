@@ -105,7 +105,7 @@ def test_another_principal_with_the_same_name_is_another_agent(ann):
     ann.is_held(f"git amend two; {FORCE}", f"--name one --token {token}")
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*:copy")
 @pytest.mark.parametrize("detour", ["true", "git push origin HEAD:copy"])
 def test_an_approved_rewrite_does_not_make_the_commits_the_rewriters_own(ann, bob, repository, detour):
     bob.passes(f"git change theirs; {PUSH}")

@@ -137,7 +137,6 @@ def test_a_request_that_passes_the_gateway_trusts_the_ca_in_gits_settings(develo
     developer.run(f"git config http.{SITE}.sslCAInfo {forge.ca_file}; {command}")
 
 
-@pytest.mark.matrix
 def test_locks_are_listed_but_not_changed_with_the_gateways_credential(developer, forge):
     developer.run("git -c credential.helper=store lfs lock first")
     forge.front.reset()

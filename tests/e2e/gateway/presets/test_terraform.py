@@ -251,7 +251,6 @@ def test_an_expired_lock_is_not_taken_again_after_an_outside_write(begin, start,
     assert (first.finish(), store.owners, holders()) == (1, ["earlier"], [])
 
 
-@pytest.mark.matrix
 def test_a_revoked_lock_is_not_taken_again(begin, tenant, store, holders):
     first = begin("first")
     [lock] = holders()

@@ -37,7 +37,7 @@ def test_an_upstream_on_loopback_is_told_apart_by_its_port(
     assert (credentials(upstream), credentials(plain)) == ([GATEWAYS] * 2, [OWN])
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "aiohttp"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "aiohttp", "http.client"))
 def test_a_write_outside_the_allow_list_is_rejected(session, gateway, upstream, put_with, client):
     command = session(gateway, "--allow", "ops/files/other")
     command.run(*put_with(client), FILE)

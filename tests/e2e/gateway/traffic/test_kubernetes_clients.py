@@ -6,12 +6,11 @@ import sys
 import pytest
 
 from harness.gateway import Reply
+from harness.selection import first_in_ci
 
 from ..http_support import BEARER
 from ..transparent.support import FILES
 from .clients import GATEWAYS, OWN, credentials, python
-
-pytestmark = pytest.mark.matrix
 
 CONFIG_MAP = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "ops"}}
 KUBERNETES = f"""
@@ -26,7 +25,7 @@ Client(KubeConfig.from_env(service_account="none")).create(codecs.from_dict({CON
 """
 
 
-@pytest.fixture(params=["kubernetes", "lightkube"])
+@pytest.fixture(params=first_in_ci("kubernetes", "lightkube"))
 def create(request):
     return [sys.executable, "-c", KUBERNETES] if request.param == "kubernetes" else python(LIGHTKUBE)
 
@@ -56,6 +55,7 @@ def test_a_client_needs_no_kubeconfig(session, gateway, upstream, create):
     assert credentials(upstream) == [GATEWAYS]
 
 
+@pytest.mark.matrix
 def test_the_user_s_context_for_the_upstream_leads_to_the_gateway(
     session, gateway, upstream, authority, home, create
 ):
@@ -64,6 +64,7 @@ def test_the_user_s_context_for_the_upstream_leads_to_the_gateway(
     assert credentials(upstream) == [GATEWAYS]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("env", [{}, {"RINGFENCE_TEST_PORTABLE": "1"}], ids=["linux", "portable"])
 def test_another_cluster_gets_the_user_s_credential(
     session, gateway, upstream, secure, authority, home, create, env

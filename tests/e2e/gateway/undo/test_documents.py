@@ -15,7 +15,9 @@ from .stores import is_change
 
 
 class TestDocuments(EveryStore):
-    pass
+    # Overridden to drop the `matrix` mark for this store.
+    def test_a_run_is_undone_once_and_the_undo_can_be_undone(self, site, store):
+        super().test_a_run_is_undone_once_and_the_undo_can_be_undone(site, store)
 
 
 @pytest.mark.matrix

@@ -65,7 +65,6 @@ def test_an_object_that_changes_during_the_approval_is_skipped(site, store, tena
     assert store.values(outside, equal, "c") == ["theirs", "bad", "old-content"]
 
 
-@pytest.mark.matrix
 def test_a_rule_can_deny_a_write_or_waive_its_approval(site, store, tenant, bad):
     tenant.set_rules({"scope": "docs/team/b", "deny": True}, {"scope": "docs/**", "approval": "none"})
     undo = Report(without_approver(site, bad))
