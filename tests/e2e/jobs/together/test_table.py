@@ -32,6 +32,7 @@ IN_CI = {
     ("fastapi", "exec", "Edit"),
     ("fastapi_upstream", "once", "Edit"),
     ("fastapi_upstream", "step", "Lost response"),
+    ("fastapi_upstream", "step", "Killed worker"),
     ("fastapi_upstream", "step", "Late write"),
     ("fastapi_upstream", "step", "Approval"),
     ("fastapi_upstream", "step", "Denial"),

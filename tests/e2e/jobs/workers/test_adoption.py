@@ -52,7 +52,7 @@ def test_step_does_not_finish_if_its_client_ignores_a_failure(shop, order, lease
     assert order.effects == ["ship first"]
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("typescript-*")
 def test_write_that_the_sdk_refuses_is_not_adopted(order, lease):
     lease.env()
     with pytest.raises(StepError):

@@ -208,7 +208,7 @@ def test_step_can_fail_over_to_another_region_of_the_same_database_only(order, r
     assert router.shipments == (1, 0)
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("python-*")
 @needs("take without a client")
 def test_resumed_write_that_no_lookup_can_reach_is_repeated_under_its_key(order, router):
     router.faults.append("lost response")

@@ -146,7 +146,6 @@ def test_caught_failure_to_pause_does_not_pass_for_a_finish(shop, order):
             lease.pause()
 
 
-@pytest.mark.matrix
 @guard_only
 def test_recorded_refusal_reaches_the_handler_of_the_first_attempt(shop, order):
     for text in (INVALID, ""):

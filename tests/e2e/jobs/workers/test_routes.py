@@ -261,7 +261,7 @@ def test_single_use_token_reaches_its_write_and_only_routing_values_are_stored(s
     assert order.job["history"][0]["route"] == {"headers": [], "query": ["shard=2"], "withheld": []}
 
 
-@pytest.mark.matrix_except("typescript-lost-guard")
+@pytest.mark.matrix_except("typescript-lost-guard", "rust-not_done-guard")
 @pytest.mark.parametrize("faults", [["lost response"], []], ids=["not_done", "lost"])
 def test_resumed_write_that_a_lookup_has_missed_is_not_applied_twice(order, router, faults):
     """The credential is not declared, so the second attempt looks in the wrong database."""

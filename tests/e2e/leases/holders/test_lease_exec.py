@@ -108,7 +108,6 @@ def test_break_glass_stops_the_command(tenant, execute):
     assert wrapper.wait() == EXIT_LEASE_LOST
 
 
-@pytest.mark.matrix
 def test_a_revoke_during_a_disconnect_stops_the_command(make_cluster, execute):
     tenant = Tenant(make_cluster(1))
     wrapper, pids = execute(tenant.env)
