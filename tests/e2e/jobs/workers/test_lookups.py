@@ -49,7 +49,6 @@ def test_lookup_has_the_credentials_of_a_write_or_of_the_workers_client(shop, or
     )
 
 
-@pytest.mark.matrix_except("rust-*")
 @guard_only
 def test_credentials_of_a_write_reach_only_its_origin(shop, order, upstream, driver):
     with order.take() as lease:
