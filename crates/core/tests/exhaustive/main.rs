@@ -69,8 +69,7 @@ fn check(scenarios: &[Scenario], expected: &[Event]) {
 
 #[test]
 fn no_interleaving_with_one_fault_breaks_a_guarantee() {
-    use Event::{Approved, BothLanded, Followed, LeaseLost, Queued, Replayed, Stale};
-    check(&[HOLDER, APPROVED, KEYED], &[Approved, BothLanded, Followed, LeaseLost, Queued, Replayed, Stale]);
+    check(&[APPROVED], &[Event::Approved, Event::BothLanded, Event::Queued, Event::Replayed, Event::Stale]);
 }
 
 /// Further kinds of writes, each with one fault.
@@ -81,6 +80,16 @@ mod matrix {
     fn no_write_starts_before_an_earlier_one_has_settled() {
         // A write needs two ticks to settle after a crash.
         check(&[Scenario { ticks: 2, ..READ_FIRST }], &[Event::StartedAfterSettling]);
+    }
+
+    #[test]
+    fn a_holder_does_not_write_after_its_lease() {
+        check(&[HOLDER], &[Event::LeaseLost]);
+    }
+
+    #[test]
+    fn a_write_with_a_key_has_one_effect() {
+        check(&[KEYED], &[Event::Followed, Event::Replayed]);
     }
 
     #[test]

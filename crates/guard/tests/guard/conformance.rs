@@ -260,15 +260,28 @@ macro_rules! on_every_store {
         mod memory {
             $( #[test] fn $name() { super::$name::<ringfence_guard::MemoryStore<i64>>(); } )*
         }
-        /// Runs all cases in one test so that they share a server.
+        /// Runs all cases in one test so that they share a server. Each needs a migrated database, which is slow,
+        /// so the cases take turns with the three drivers, starting with the one at `first`.
+        fn on_drivers_from(first: usize) {
+            let cases = [$((stringify!($name), [
+                $name::<crate::conformance::Postgres> as fn(),
+                $name::<crate::with_sqlx::Sqlx>,
+                $name::<crate::conformance::WithinPostgres>,
+            ])),*];
+            for (turn, (name, drivers)) in (first..).zip(cases) {
+                println!("{name} on driver {}", turn % drivers.len());
+                drivers[turn % drivers.len()]();
+            }
+        }
         #[test]
         fn on_postgres() {
-            $(
-                println!("{}", stringify!($name));
-                $name::<crate::conformance::Postgres>();
-                $name::<crate::conformance::WithinPostgres>();
-                $name::<crate::with_sqlx::Sqlx>();
-            )*
+            on_drivers_from(0);
+        }
+        mod matrix {
+            #[test]
+            fn on_the_other_drivers_of_postgres() {
+                (1..3).for_each(super::on_drivers_from);
+            }
         }
         mod sqlite_store {
             $( #[test] fn $name() { super::$name::<rusqlite::Connection>(); } )*

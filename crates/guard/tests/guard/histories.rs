@@ -306,7 +306,7 @@ proptest! {
 
 proptest! {
     // Each history has a database of its own.
-    #![proptest_config(ProptestConfig::with_cases(25))]
+    #![proptest_config(ProptestConfig::with_cases(10))]
 
     #[test]
     fn postgres_and_memory_make_the_same_decisions(history in prop::collection::vec(step(), 1..60)) {

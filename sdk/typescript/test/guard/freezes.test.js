@@ -10,7 +10,8 @@ const groups = [
 const reason = (scope) => freezeReason({ scopes: [], groups }, [{ number: 1, scope, reason: "audit" }]);
 
 test("a freeze stops a grant that writes its scope", () => {
-  for (const scope of ["shop/order/7", "shop/order", "shop/**", null]) assert.equal(reason(scope), "audit", scope);
+  for (const scope of ["shop/order/7", "shop/order", "shop/**", null])
+    assert.equal(reason(scope), "audit", scope);
 });
 
 test("a freeze spares a grant that only reads its scope or writes others", () => {

@@ -10,8 +10,8 @@ pub(crate) use operations::fingerprint;
 use proptest::prelude::*;
 
 /// Returns the number of histories per shard.
-fn cases() -> u32 {
-    std::env::var("PROPTEST_CASES").ok().map_or(2_500, |cases| cases.parse().unwrap())
+fn cases(default: u32) -> u32 {
+    std::env::var("PROPTEST_CASES").ok().map_or(default, |cases| cases.parse().unwrap())
 }
 
 fn run_history(history: &[steps::Move]) {
@@ -22,11 +22,11 @@ fn run_history(history: &[steps::Move]) {
     }
 }
 
-/// Splits 10,000 histories into parallel, independently seeded shards.
+/// Splits the histories into parallel, independently seeded shards.
 macro_rules! parts {
-    ($($part:ident)*) => {
+    ($cases:literal: $($part:ident)*) => {
         proptest! {
-            #![proptest_config(ProptestConfig { cases: cases(), ..ProptestConfig::default() })]
+            #![proptest_config(ProptestConfig { cases: cases($cases), ..ProptestConfig::default() })]
 
             $(#[test]
             fn $part(history in steps::moves()) {
@@ -39,5 +39,6 @@ macro_rules! parts {
 mod every_history_goes_as_the_model_says_and_gives_the_same_bytes_everywhere {
     use super::*;
 
-    parts!(first second third fourth);
+    parts!(500: first);
+    parts!(3_200: second third fourth);
 }

@@ -218,7 +218,9 @@ fn works() -> impl Strategy<Value = Step> {
 }
 
 pub(super) fn moves() -> impl Strategy<Value = Vec<Move>> {
-    let step = prop_oneof![6 => makes(), 3 => keeps(), 3 => ends(), 3 => works()];
+    // Unboxed, the nested strategies overflow the stack of an unoptimized build.
+    let step =
+        prop_oneof![6 => makes().boxed(), 3 => keeps().boxed(), 3 => ends().boxed(), 3 => works().boxed()];
     let log_ms = prop_oneof![
         20 => Just(0_i64),
         12 => 1..700_i64,
