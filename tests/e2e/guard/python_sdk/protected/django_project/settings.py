@@ -14,6 +14,9 @@ DATABASES = {
 }
 DATABASES["second"] = DATABASES["default"] | {"TEST": {"MIRROR": "default"}}
 INSTALLED_APPS = ["notes"]
+# Django 4.2 prepares an error mail even without admins. That runs a query in a thread, whose connection
+# stays open and keeps the test database from being dropped.
+LOGGING_CONFIG = None
 MIDDLEWARE = ["test_views.LoadNote", "ringfence.guard.django.LookupMiddleware"]
 REST_FRAMEWORK = {"UNAUTHENTICATED_USER": None}
 ROOT_URLCONF = "test_views"
