@@ -99,16 +99,22 @@ def test_git_url(source, tmp_path, cluster_dir):
 
 @pytest.mark.long
 def test_python_3_10(source, tmp_path, cluster_dir, binaries):
-    """With the newest dependencies, every module imports, and the fixtures and the client's tests pass."""
+    """With the newest dependencies, the modules import, and the fixtures and the client's tests pass."""
     assert shutil.which("python3.10"), "run `scripts/setup python310` and `source scripts/lib/env.sh`"
     project = tomllib.loads((source / "sdk/python/pyproject.toml").read_text())["project"]
-    extras = project["optional-dependencies"].keys() - {"bin"}
+    # These frameworks need Python 3.11.
+    extras = project["optional-dependencies"].keys() - {"bin", "langgraph", "pydantic-ai", "temporal"}
     wheel = f"{build_wheel(source)}[{','.join(extras)}]"
-    python = install(tmp_path, wheel, "httpx2", "pytest", "pytest-timeout", interpreter="python3.10")
+    others = ("alembic", "eventlet", "gevent", "gunicorn", "httpx2", "pytest", "pytest-timeout", "uvloop")
+    python = install(tmp_path, wheel, *others, interpreter="python3.10")
     check(python, tmp_path, cluster_dir)
     import_all = (
-        "import pkgutil, ringfence\n"
-        "for module in pkgutil.walk_packages(ringfence.__path__, 'ringfence.'): __import__(module.name)"
+        # Alembic imports its plugin itself.
+        "import alembic, pkgutil, ringfence\n"
+        "for module in pkgutil.walk_packages(ringfence.__path__, 'ringfence.'):\n"
+        "    try: __import__(module.name)\n"
+        "    except ModuleNotFoundError as error:\n"
+        "        if not error.name.startswith(('lang', 'pydantic_ai', 'temporalio')): raise"
     )
     run(python, "-c", import_all, cwd=tmp_path)
     guide = programs(REPOSITORY / "docs/guides/pytest.md")
