@@ -43,7 +43,6 @@ def site(tmp_path_factory):
         server.shutdown()
 
 
-@pytest.mark.matrix
 def test_search_leads_to_a_section_and_its_sources_without_other_hosts(site):
     with launch() as browser:
         pages, foreign = Pages(browser), []
@@ -64,7 +63,6 @@ def test_search_leads_to_a_section_and_its_sources_without_other_hosts(site):
         assert (foreign, pages.errors) == ([], [])
 
 
-@pytest.mark.matrix
 def test_llms_txt_links_to_markdown(site):
     index = HTTP.get(f"{site}llms.txt").text
     assert index == "# ringfence\n\n> A summary.\n\n## Operators\n\n- [Guide](guide.md): Tasks\n"

@@ -3,11 +3,7 @@
 import re
 import shutil
 
-import pytest
-
 from harness import REPOSITORY
-
-pytestmark = pytest.mark.matrix
 
 SCRIPT = REPOSITORY / "examples/guides/curl/approval.sh"
 

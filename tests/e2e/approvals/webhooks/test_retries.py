@@ -44,7 +44,6 @@ def test_a_redirect_is_a_failure(tenant, faulty, status):
     assert {each.path for each in faulty.deliveries} == {faulty.path}
 
 
-@pytest.mark.matrix
 def test_a_hanging_receiver_blocks_neither_writes_nor_other_webhooks(cluster, tenant, faulty, receiver):
     wait_idle(cluster, "faulty")
     attempts_ended = count(cluster, "deliveries_total", "faulty")

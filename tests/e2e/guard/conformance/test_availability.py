@@ -60,7 +60,6 @@ def test_slow_write_delays_only_its_own_resource(deployment):
     assert outcome(deployment.put(slow, note)) == "409 stale_fence"
 
 
-@pytest.mark.matrix
 @each_language(RUST, further=pytest.mark.long)
 def test_revocations_continue_after_a_failover_leaves_connections_silent(deployment):
     database, process, lease = deployment.database, deployment.service.process, deployment.acquire("a")

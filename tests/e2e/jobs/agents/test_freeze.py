@@ -119,7 +119,7 @@ def test_a_rust_write_that_meets_four_freezes_finishes(shop, stock, freeze_of, i
     assert (result, row.price, stock.faults[row.id]) == ("done" if is_job else SAVED, 90, [])
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("python")
 def test_a_voided_approval_is_requested_again_under_its_key(take, shop, catalog, freeze_of, warnings):
     order = Order(shop, "product/{}")
     row = Product(catalog, order, "guard")

@@ -8,10 +8,9 @@ import sys
 import pytest
 
 from harness import REPOSITORY, reserve_port
+from harness.selection import first_in_ci
 
 from . import restricted
-
-pytestmark = pytest.mark.matrix
 
 FINISHED = "alert-7: opened ticket 1, paged on-call\n"
 EXAMPLES = REPOSITORY / "examples/agents"
@@ -29,7 +28,7 @@ def tickets(cluster, make_service):
 
 
 # Each start of an agent spends seconds on imports.
-@pytest.fixture(params=AGENTS)
+@pytest.fixture(params=first_in_ci(*AGENTS))
 def agent(request, cluster, tickets, spawn, tmp_path):
     # Tracing is requested, so an example that left it on would connect to this port, which is not allowed.
     collector = f"http://127.0.0.1:{reserve_port()}"
@@ -77,6 +76,7 @@ def test_resumed_agent_repeats_no_effect(agent, effects, cluster):
     assert [operation["state"] for operation in operations] == ["succeeded"] * 2
 
 
+@pytest.mark.matrix
 def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster):
     agent("in:page_on_call")
     message = agent(status=1).stderr
@@ -90,6 +90,7 @@ def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster)
     assert effects() == {"tickets": 1, "pages": 1}
 
 
+@pytest.mark.matrix
 def test_framework_alone_repeats_the_effect(agent, effects, tmp_path):
     examples = shutil.copytree(EXAMPLES, tmp_path / "unprotected")
     tools = examples / "incident_tools.py"
@@ -99,6 +100,7 @@ def test_framework_alone_repeats_the_effect(agent, effects, tmp_path):
     assert effects() == {"tickets": 1, "pages": 2}
 
 
+@pytest.mark.matrix
 def test_unexpected_connection_is_detected(agent, effects, cluster):
     agent(status=99, ALLOWED_URLS=cluster.urls[0])
     assert effects() == {"tickets": 0, "pages": 0}

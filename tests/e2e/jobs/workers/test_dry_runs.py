@@ -116,7 +116,7 @@ def test_an_approved_write_runs_once_more(order, inbox, attempt):
     assert order.effects == ["air"] and len(inbox.requests()) == 1
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("rust")
 def test_a_denied_write_does_not_run_again_but_a_changed_one_asks(approver, order, inbox, attempt):
     approver.deny(inbox.pending()["id"], "too late")
     assert attempt() == attempt() == (ApprovalDenied, 0)

@@ -10,8 +10,6 @@ from gateway.presets.github_stripe_support import installed
 from harness import REPOSITORY
 from harness.process import environment
 
-pytestmark = pytest.mark.matrix
-
 TYPESCRIPT = REPOSITORY / "sdk/typescript"
 PROGRAM = """
 import createClient from "openapi-fetch";
@@ -62,6 +60,7 @@ def test_openapi_python_client(cluster, tmp_path, monkeypatch):
     assert models.WatchEventGranted.from_dict(json.loads(line.removeprefix("data:"))[0]).lease == lease.id
 
 
+@pytest.mark.matrix
 def test_openapi_typescript(cluster, tmp_path):
     holder = cluster.run()
     (tmp_path / "node_modules").symlink_to(TYPESCRIPT / "node_modules")

@@ -11,8 +11,6 @@ from harness import wait_until
 from .network import HOSTS, WORKSTATION
 from .reader import Reader
 
-pytestmark = pytest.mark.matrix
-
 
 def held_leases(reader):
     listing = reader.type("ringfence --cluster-dir prod/default lease list --state held --output json")
@@ -59,6 +57,7 @@ def test_from_nothing_to_a_failover(network):
     assert not [host for host in HOSTS if list(network.home(host).rglob("ca-key.pem"))]
 
 
+@pytest.mark.matrix
 def test_the_hand_written_configuration_forms_a_cluster(network):
     [template] = blocks("operating/deploy.md", "toml")
     network.run(WORKSTATION, blocks("operating/deploy.md", "sh")[-1])

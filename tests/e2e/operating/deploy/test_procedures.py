@@ -99,7 +99,6 @@ def rotate_role_token(installation):
 FURTHER = [restart, renew, replace_lost_node, move_node, rotate_operator_token, rotate_role_token]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "procedures",
     [(replace_ca, replace_node), *(pytest.param((each,), marks=pytest.mark.long) for each in FURTHER)],

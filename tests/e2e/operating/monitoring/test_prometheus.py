@@ -22,8 +22,6 @@ from harness.node import toml_value
 
 from .shipped import DIRECTORY, dashboard, queries
 
-pytestmark = pytest.mark.matrix
-
 
 @pytest.fixture(scope="module")
 def stack():
