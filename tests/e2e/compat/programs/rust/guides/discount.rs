@@ -1,6 +1,6 @@
 //! An agent that lowers a price in the shop of `service.rs`. `docs/guides/client.md` explains it.
-use anyhow::{Result, bail};
-use ringfence_client::{Client, RunHandle, reqwest, resources_to_read};
+use anyhow::Result;
+use ringfence_client::{Client, RunHandle, reqwest};
 use serde::{Deserialize, Serialize};
 use std::{env, time::Duration};
 
@@ -20,17 +20,13 @@ async fn discount(run: RunHandle, url: &str) -> Result<()> {
     let lease = run.lease("shop/products/1").wait(Duration::from_secs(60)).await?;
     let mut http = lease.http(reqwest::Client::builder())?;
 
-    for _ in 0..3 {
-        let Price { cents } = http.get(url).send().await?.error_for_status()?.json().await?;
-        let price = Price { cents: cents - cents / 10 };
-        let response = http.put(url).bearer_auth("bot-token").json(&price).send().await?;
-
-        let changed = resources_to_read(&response);
-        if changed.is_empty() {
+    lease
+        .retry_on_conflict(&mut http, async |http| {
+            let Price { cents } = http.get(url).send().await?.error_for_status()?.json().await?;
+            let price = Price { cents: cents - cents / 10 };
+            let response = http.put(url).bearer_auth("bot-token").json(&price).send().await?;
             println!("{}", response.error_for_status()?.text().await?);
-            return Ok(());
-        }
-        println!("someone has changed {changed:?}");
-    }
-    bail!("the product keeps changing")
+            Ok(())
+        })
+        .await
 }

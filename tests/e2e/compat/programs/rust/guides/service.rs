@@ -3,10 +3,11 @@ use axum::{
     Json,
     extract::{Path, State},
     http::{HeaderMap, StatusCode, request::Parts},
+    response::{IntoResponse, Response},
 };
 use ringfence_guard::{
-    Guard,
-    http::{GuardedRouter, Tx},
+    Guard, GuardError,
+    http::{GuardedRouter, Rejection, Tx},
     postgres,
 };
 use serde::{Deserialize, Serialize};
@@ -37,9 +38,9 @@ pub(crate) async fn main() -> anyhow::Result<()> {
     Ok(axum::serve(TcpListener::bind(address).await?, app.into_make_service()).await?)
 }
 
-async fn read(State(pool): State<PgPool>, Path(id): Path<i32>) -> Result<Json<Price>, StatusCode> {
+async fn read(State(pool): State<PgPool>, Path(id): Path<i32>) -> Result<Json<Price>, Response> {
     let select = query_scalar("SELECT cents FROM products WHERE id = $1").bind(id);
-    Ok(Json(Price { cents: select.fetch_one(&pool).await.map_err(|e| status(&e))? }))
+    Ok(Json(Price { cents: select.fetch_one(&pool).await.map_err(failure)? }))
 }
 
 async fn edit(
@@ -47,10 +48,10 @@ async fn edit(
     Path(id): Path<i32>,
     headers: HeaderMap,
     Json(price): Json<Price>,
-) -> Result<Json<Price>, StatusCode> {
-    user(&headers).ok_or(StatusCode::UNAUTHORIZED)?;
+) -> Result<Json<Price>, Response> {
+    user(&headers).ok_or_else(|| StatusCode::UNAUTHORIZED.into_response())?;
     let update = query_scalar("UPDATE products SET cents = $2 WHERE id = $1 RETURNING cents");
-    let cents = update.bind(id).bind(price.cents).fetch_one(&mut *tx).await.map_err(|e| status(&e))?;
+    let cents = update.bind(id).bind(price.cents).fetch_one(&mut *tx).await.map_err(failure)?;
     Ok(Json(Price { cents }))
 }
 
@@ -68,10 +69,9 @@ fn user(headers: &HeaderMap) -> Option<&'static str> {
     }
 }
 
-fn status(error: &sqlx::Error) -> StatusCode {
+fn failure(error: sqlx::Error) -> Response {
     if matches!(error, sqlx::Error::RowNotFound) {
-        return StatusCode::NOT_FOUND;
+        return StatusCode::NOT_FOUND.into_response();
     }
-    tracing::error!(%error, "a statement failed");
-    StatusCode::INTERNAL_SERVER_ERROR
+    Rejection::from(GuardError::from(error)).into_response()
 }
