@@ -38,7 +38,9 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// 15 s.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
 /// The feature level of the previous release.
-const PREVIOUS_LEVEL: u64 = 17;
+const PREVIOUS_LEVEL: u64 = 18;
+/// The feature level of this build. It equals the previous one until a change adds a level.
+const NEWEST_LEVEL: u64 = 18;
 
 /// Configuration of a test run.
 #[derive(Debug, Clone)]
@@ -196,7 +198,7 @@ async fn upgrade(config: &RunConfig, scenario: &mut Scenario, prober: &mut Agent
         "the restart without the hold did not complete"
     );
     ensure!(probe(prober).await, "no lease was granted after the restart without the hold");
-    let raised = wait_for_level(scenario, PREVIOUS_LEVEL + 1).await?;
+    let raised = wait_for_level(scenario, NEWEST_LEVEL).await?;
 
     faults(config, scenario, prober).await?;
     wait_for_level(scenario, raised).await.map(drop)

@@ -79,5 +79,5 @@ pub const QUEUE: u32 = 16;
 pub const HANDOFF: u32 = 17;
 
 /// Freezes that name their principal and time, parallel commands that share their reads and budgets, the repeated reads
-/// of MCP tools, and the read that a write needs after a listing.
+/// of MCP tools, and the read that a write needs after a listing. The level of release 0.3.0.
 pub const SAFEGUARDS: u32 = 18;
