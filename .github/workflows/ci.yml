@@ -1,4 +1,4 @@
-# The checks of .ci/run, divided among jobs. That script and scripts/test list the checks of each part.
+# The checks of .ci/run, divided among jobs, which leave out no case. That script and scripts/test list the checks of each part.
 name: CI
 
 on:
@@ -71,7 +71,12 @@ jobs:
         include:
           - { part: rust, artifact: build }
           - { part: sdk, artifact: programs }
-          - { part: e2e, artifact: programs }
+          - { part: e2e --shard 1/6, artifact: programs }
+          - { part: e2e --shard 2/6, artifact: programs }
+          - { part: e2e --shard 3/6, artifact: programs }
+          - { part: e2e --shard 4/6, artifact: programs }
+          - { part: e2e --shard 5/6, artifact: programs }
+          - { part: e2e --shard 6/6, artifact: programs }
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -97,5 +102,3 @@ jobs:
       - run: .ci/run ${{ matrix.part }}
         env:
           RINGFENCE_VECTORS: ${{ runner.temp }}/vectors
-          # A new ref has no earlier commit, and that of a forced push is not fetched.
-          RINGFENCE_SLICE_BASE: ${{ github.event.pull_request.base.sha || (!github.event.created && !github.event.forced && github.event.before) || '' }}

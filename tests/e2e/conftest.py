@@ -96,7 +96,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     """Spare each Node.js process the parsing of the machine's CAs, which can triple the time of its start."""
     with pytest.MonkeyPatch.context() as patch:
         # Only long tests download packages.
-        if item.get_closest_marker("matrix") or not item.get_closest_marker("long"):
+        if not item.get_closest_marker("long"):
             patch.delenv("NODE_EXTRA_CA_CERTS", raising=False)
         return (yield)
 

@@ -1,13 +1,13 @@
-"""A pytest plugin for the markers `matrix` and `matrix_except`, and the `--slice` option."""
+"""A pytest plugin for the markers `matrix` and `matrix_except`, and the `--shard` option."""
 
-import os
-from collections.abc import Collection
+import re
+from collections.abc import Callable, Collection
 from fnmatch import fnmatchcase
 from typing import Any
 
 import pytest
 
-from .slices import SLICE_CASES, changed_paths, choose_slice
+from .scheduling import module_of
 
 # The functions whose `matrix_except` leaves no case, for example after a parameter was renamed.
 UNMATCHED = pytest.StashKey[set[str]]()
@@ -45,28 +45,32 @@ def _apply_matrix_except(items: list[pytest.Item]) -> set[str]:
     return marked - kept
 
 
+def keep_only(
+    config: pytest.Config, items: list[pytest.Item], is_kept: Callable[[pytest.Item], bool]
+) -> None:
+    config.hook.pytest_deselected(items=[item for item in items if not is_kept(item)])
+    items[:] = filter(is_kept, items)
+
+
+def _keep_shard(config: pytest.Config, items: list[pytest.Item], shard: str) -> None:
+    numbers = re.fullmatch(r"([0-9]+)/([0-9]+)", shard)
+    if not numbers or not 1 <= int(numbers[1]) <= int(numbers[2]):
+        raise pytest.UsageError(
+            f"--shard is {shard}; give a number from 1 and the count of shards, as in 2/6"
+        )
+
+    modules = sorted({module_of(item.nodeid) for item in items})
+    kept = set(modules[int(numbers[1]) - 1 :: int(numbers[2])])
+    keep_only(config, items, lambda item: module_of(item.nodeid) in kept)
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--slice",
-        metavar="COMMIT",
-        help=f"do not treat {SLICE_CASES} `matrix` cases as `long`; the commit's hash and its changes "
-        "since RINGFENCE_SLICE_BASE choose them",
-    )
+    parser.addoption("--shard", metavar="K/N", help="divide the modules among N runs, and run those of run K")
 
 
 # Runs before `-m` deselects anything.
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     config.stash[UNMATCHED] = _apply_matrix_except(items)
-
-    cases = [
-        item for item in items if item.get_closest_marker("matrix") and not item.get_closest_marker("long")
-    ]
-    chosen: set[str] = set()
-    if commit := config.getoption("slice"):
-        changed = changed_paths(config.rootpath, commit, os.environ.get("RINGFENCE_SLICE_BASE"))
-        chosen = choose_slice(commit, changed, (case.nodeid for case in cases))
-
-    for case in cases:
-        if case.nodeid not in chosen:
-            case.add_marker(pytest.mark.long)
+    if shard := config.getoption("shard"):
+        _keep_shard(config, items, shard)

@@ -81,11 +81,21 @@ def test_the_jobs_on_github_make_the_checks_of_a_whole_run(ci):
         return set(re.findall(r"(?m)^check: (.*)", result.stdout))
 
     workflow = (REPOSITORY / ".github/workflows/ci.yml").read_text()
-    on_github = set().union(*map(checks, re.findall(r"(?:run: \.ci/run|part:) (\w+)", workflow)))
+    jobs = re.findall(r"(?:run: \.ci/run|part:) (\w[\w /-]*)", workflow)
+    on_github = set().union(*(checks(*job.split()) for job in jobs))
 
     suites = re.findall(r"(?m)^(\w+)_tests\(\)", (REPOSITORY / "scripts/test").read_text())
-    parts = {f"test --all {suite}" for suite in suites if suite != "run_basic"}
-    assert on_github == {each.removesuffix("--built") for each in checks() - {"test --all"}} | parts
+    parts = {f"test --all {suite}" for suite in suites if suite not in ("run_basic", "e2e")}
+    count = sum(job.startswith("e2e") for job in jobs)
+    shards = {f"test --all e2e --shard {number}/{count}" for number in range(1, count + 1)}
+    others = {each.removesuffix("--built") for each in checks() if not each.startswith("test --all")}
+    assert shards and on_github == others | parts | shards
+
+
+def test_the_budget_counts_from_the_start_of_the_run(ci):
+    # Bash continues the count that it inherits.
+    [budget_s] = re.findall(r"(?m)^check: test --all --budget (.*)", ci(SECONDS="600").stdout)
+    assert 49 * 60 < int(budget_s) <= 50 * 60
 
 
 @pytest.mark.parametrize(

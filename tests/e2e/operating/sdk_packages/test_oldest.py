@@ -41,5 +41,5 @@ def check(binaries, tmp_path, library, tests):
     [minimum] = re.findall(rf'"{library}>=([\d.]+)', (REPOSITORY / "sdk/python/pyproject.toml").read_text())
     assert on_oldest("-c", f"import {library}; print({library}.__version__)").startswith(f"{minimum}.")
 
-    options = ["-m", "matrix or not long", "--tb=short", "--basetemp", tmp_path / "temp"]
+    options = ["-m", "not long", "--tb=short", "--basetemp", tmp_path / "temp"]
     on_oldest("-m", "pytest", tests, *options, RINGFENCE_BIN_DIR=str(binaries.ringfence.parent))

@@ -121,7 +121,7 @@ def test_python_3_10(source, tmp_path, cluster_dir, binaries):
     (tmp_path / "test_guide.py").write_text("".join(program.code for program in guide.values()))
     # These cases load C extensions that scripts/setup has installed for another Python.
     portable = "not (green_threads or gevent or eventlet or asyncio_runners)"
-    options = ["-m", "matrix or not long", "-k", portable, "--basetemp=temp", "--tb=short"]
+    options = ["-m", "not long", "-k", portable, "--basetemp=temp", "--tb=short"]
     for tests in ("test_guide.py", REPOSITORY / "tests/e2e/leases/python_client"):
         command = [python, "-m", "pytest", tests, *options]
         run(*command, cwd=tmp_path, RINGFENCE_BIN_DIR=str(binaries.ringfence.parent))
