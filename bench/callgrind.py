@@ -1,8 +1,6 @@
 """A PostgreSQL server whose backends count their instructions."""
 
 import re
-import signal
-from functools import partial
 
 import psycopg
 
@@ -19,8 +17,6 @@ class CountedPostgres(Postgres):
 
     def start_counting(self) -> None:
         """Restart under valgrind, which is too slow for installing a schema."""
-        self._server.stop(signal.SIGINT)
-        command, *arguments = self._launch.args
         valgrind = [
             "valgrind",
             "--tool=callgrind",
@@ -28,16 +24,15 @@ class CountedPostgres(Postgres):
             "--callgrind-out-file=count.%p",
         ]
         # Under valgrind, every write would count as slow enough to yield to people.
-        command = [*valgrind, *command, "--autovacuum=off", "--deadlock_timeout=1min"]
-        self._launch = partial(self._launch.func, command, *arguments, **self._launch.keywords)
-        self._start()
+        self.command = [*valgrind, *self.command, "--autovacuum=off", "--deadlock_timeout=1min"]
+        self.restart()
 
     def instructions(self, database: psycopg.Connection) -> int:
         """Return the instructions of a connection's backend so far, without those of this call."""
         pid = database.info.backend_pid
         for _ in range(2):
             database.execute(f"SELECT {MARKER}()")
-        files = sorted(self._directory.glob(f"count.{pid}.*"), key=lambda file: int(file.suffix[1:]))
+        files = sorted(self.directory.glob(f"count.{pid}.*"), key=lambda file: int(file.suffix[1:]))
         work, marker = (int(re.findall(r"(?m)^summary: (\d+)", file.read_text())[0]) for file in files)
         for file in files:
             file.unlink()

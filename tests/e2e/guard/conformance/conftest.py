@@ -38,12 +38,12 @@ def service(
 
 
 @pytest.fixture(scope="package")
-def empty_server(postgres: Postgres) -> Iterator[Path]:
+def empty_server() -> Iterator[Path]:
     """A data directory, which is much cheaper to copy than to create."""
-    with closing(Database(postgres.bin_dir)) as database:
+    with closing(Database()) as database:
         database.start()
         database.primary.shut_down()
-        yield database.primary.directory
+        yield database.primary.data_dir
 
 
 @pytest.fixture
@@ -62,6 +62,6 @@ def deployment(
     node_count: int,
 ) -> Deployment:
     provider = cleanup.enter_context(temporary_database(postgres))
-    database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
+    database = cleanup.enter_context(closing(Database()))
     database.start_copy(empty_server)
     return Deployment(request.param, tmp_path, make_cluster(node_count), database, provider, cleanup)

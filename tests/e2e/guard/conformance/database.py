@@ -1,10 +1,8 @@
 """A PostgreSQL database that can crash, be restored from a dump, and fail over to a streaming replica."""
 
 import os
-import pwd
 import shutil
 import signal
-import subprocess
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -12,7 +10,8 @@ from typing import Any
 
 import psycopg
 
-from harness import Process, wait_until
+from harness import Postgres, wait_until
+from harness.postgres import INITDB
 
 NAME = "notes"
 
@@ -24,35 +23,18 @@ def query(dsn: str, sql: str, *values: object) -> list[Any]:
         return [row[0] for row in cursor] if cursor.description else []
 
 
-def _owner() -> dict[str, Any]:
-    if os.geteuid() != 0:
-        return {}
-    user = pwd.getpwnam("nobody")  # PostgreSQL refuses to run as root.
-    return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+class Server(Postgres):
+    """A primary or a replica of the database."""
 
-
-class Server:
-    """A server whose socket is in its data directory."""
-
-    def __init__(self, bin_dir: Path, directory: Path) -> None:
-        self.directory = directory
-        self.dsn = f"host={directory} user=postgres dbname={NAME}"
-        self._command = [bin_dir / "postgres", "-D", directory, "-k", directory, "-h", "", "--fsync=off"]
+    def __init__(self, *create_with: str) -> None:
         self._frozen: list[int] = []
-        self.start()
-
-    def start(self) -> None:
-        process = self._process = Process(self._command, self.directory, cwd=self.directory, **_owner())
-        wait_until("PostgreSQL is ready", lambda: "ready to accept" in process.stderr or not process.running)
-        assert process.running, process.stderr
+        super().__init__(create_with=create_with)
+        self.dsn = f"host={self.directory} user=postgres dbname={NAME}"
 
     def crash(self) -> None:
         self._signal_frozen(signal.SIGCONT)
         self._frozen = []
-        self._process.stop(signal.SIGQUIT)
-
-    def shut_down(self) -> None:
-        self._process.stop(signal.SIGINT)
+        super().crash()
 
     def freeze_sessions(self) -> None:
         """Leave the current connections open, but silent."""
@@ -75,47 +57,44 @@ class Database:
 
     primary: Server
 
-    def __init__(self, bin_dir: Path) -> None:
-        self._bin_dir = bin_dir
+    def __init__(self) -> None:
         self._directory = Path(tempfile.mkdtemp(prefix="ringfence-pg-"))
-        if owner := _owner():
-            os.chown(self._directory, owner["user"], owner["group"])
+        # The servers' user runs pg_dump and pg_restore.
+        self._directory.chmod(0o755)
         self._servers: list[Server] = []
         self.dsn = f"host={self._directory}/primary user=postgres dbname={NAME}"
 
     def start(self) -> None:
-        flags = ["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--wal-segsize=1"]
-        self.switch_to(self._add_server("initdb", *flags))
+        # Small WAL segments make copies cheap.
+        self.switch_to(self._add_server(*INITDB, "--wal-segsize=1"))
         query(f"{self.dsn} dbname=postgres", f"CREATE DATABASE {NAME}")
 
     def start_copy(self, stopped: Path) -> None:
         """Start with the files of a server that has shut down."""
-        directory = self._directory / str(len(self._servers))
-        subprocess.run(["cp", "-a", stopped, directory], check=True)
-        self._servers.append(Server(self._bin_dir, directory))
-        self.switch_to(self._servers[-1])
+        self.switch_to(self._add_server("cp", "-a", str(stopped)))
 
     def close(self) -> None:
         for server in self._servers:
-            server.crash()
+            server.close()
         shutil.rmtree(self._directory)
 
     @property
     def log(self) -> str:
         """The logs of all servers, which no restore or failover loses."""
-        return "".join(file.read_text() for file in self._directory.glob("*.log"))
+        return "".join(server.log for server in self._servers)
 
     def dump(self, *flags: str) -> bytes:
-        return self._run("pg_dump", "--format=custom", *flags, self.dsn)
+        return self.primary.run("pg_dump", "--format=custom", *flags, self.dsn)
 
     def restore(self, dump: bytes) -> None:
         server = f"{self.dsn} dbname=postgres"
         query(server, f"DROP DATABASE {NAME} (FORCE)")
-        self._run("pg_restore", "--create", "--exit-on-error", "--dbname", server, input=dump)
+        self.primary.run("pg_restore", "--create", "--exit-on-error", "--dbname", server, input=dump)
 
     def lagging_replica(self) -> Server:
         """Start a replica that streams everything up to now, and then loses its connection."""
-        replica = self._add_server("pg_basebackup", "--checkpoint=fast", "-R", "-d", self.primary.dsn)
+        flags = ["--checkpoint=fast", "--no-sync", "-R", "-d", self.primary.dsn]
+        replica = self._add_server("pg_basebackup", *flags, "-D")
         receivers = "SELECT status FROM pg_stat_wal_receiver"
         wait_until("the replica streams", lambda: query(replica.dsn, receivers) == ["streaming"])
         [position] = query(self.dsn, "SELECT pg_current_wal_flush_lsn()")
@@ -138,14 +117,6 @@ class Database:
         link.replace(self._directory / "primary")
         self.primary = server
 
-    def _add_server(self, program: str, *flags: str) -> Server:
-        directory = self._directory / str(len(self._servers))
-        self._run(program, *flags, "--no-sync", "-D", str(directory))
-        # A base backup copies the primary's lock on its socket.
-        (directory / ".s.PGSQL.5432.lock").unlink(missing_ok=True)
-        self._servers.append(Server(self._bin_dir, directory))
+    def _add_server(self, *create_with: str) -> Server:
+        self._servers.append(Server(*create_with))
         return self._servers[-1]
-
-    def _run(self, program: str, *args: str, input: bytes = b"") -> bytes:
-        command = [str(self._bin_dir / program), *args]
-        return bytes(subprocess.check_output(command, input=input, cwd=self._directory, **_owner()))

@@ -63,7 +63,7 @@ def test_crash_of_one_process_ends_the_epoch(cleanup):
 @pytest.mark.matrix
 def test_epoch_rises_with_a_promotion_and_with_a_later_crash(postgres, cleanup):
     """The standby has started before its primary, so the start time alone would fall."""
-    database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
+    database = cleanup.enter_context(closing(Database()))
     database.start()
     standby = database.lagging_replica()
     database.primary.shut_down()
@@ -103,18 +103,18 @@ def test_epoch_rises_with_a_promotion_and_with_a_later_crash(postgres, cleanup):
 @pytest.mark.matrix
 def test_restored_copies_have_their_own_epochs(postgres, cleanup, tmp_path):
     """Both copies have the row of `last_recovery`, and the copy of a stopped server needs no recovery."""
-    database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
+    database = cleanup.enter_context(closing(Database()))
     database.start()
     postgres.sql(database.dsn, migrations() + SHOP)
     server, first = database.primary, epoch(database.dsn)
 
     server.shut_down()
-    subprocess.run(["cp", "-a", server.directory, tmp_path / "copy"], check=True)
+    subprocess.run(["cp", "-a", server.data_dir, tmp_path / "copy"], check=True)
     server.start()
     restarted = epoch(database.dsn)
     server.shut_down()
-    shutil.rmtree(server.directory)
-    subprocess.run(["cp", "-a", tmp_path / "copy", server.directory], check=True)
+    shutil.rmtree(server.data_dir)
+    subprocess.run(["cp", "-a", tmp_path / "copy", server.data_dir], check=True)
     server.start()
     epochs = [first, restarted, epoch(database.dsn)]
     assert first < restarted < epochs[-1]
@@ -126,19 +126,19 @@ def test_restored_copies_have_their_own_epochs(postgres, cleanup, tmp_path):
 
 
 def test_a_copy_of_the_disk_reuses_no_version(postgres, cleanup, tmp_path):
-    database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
+    database = cleanup.enter_context(closing(Database()))
     database.start()
     postgres.sql(database.dsn, migrations() + SHOP)
     server = database.primary
     server.shut_down()
-    subprocess.run(["cp", "-a", server.directory, tmp_path / "copy"], check=True)
+    subprocess.run(["cp", "-a", server.data_dir, tmp_path / "copy"], check=True)
     server.start()
     [lost] = query(database.dsn, "SELECT ringfence.version('product/1')")
     postgres.sql(database.dsn, EDIT)
 
     server.shut_down()
-    shutil.rmtree(server.directory)
-    subprocess.run(["cp", "-a", tmp_path / "copy", server.directory], check=True)
+    shutil.rmtree(server.data_dir)
+    subprocess.run(["cp", "-a", tmp_path / "copy", server.data_dir], check=True)
     server.start()
     with psycopg.connect(database.dsn, autocommit=True) as connection:
         connection.execute("UPDATE products SET price = 0 WHERE id = 1")
