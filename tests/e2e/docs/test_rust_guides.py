@@ -8,10 +8,9 @@ import httpx
 import psycopg
 import pytest
 
-from harness import REPOSITORY, Process, reserve_port, wait_until
+from harness import REPOSITORY, LocalCluster, Process, reserve_port, wait_until
 from harness.api import HTTP
 
-from .guides.cluster import LocalCluster
 from .guides.programs import shows
 from .pages import blocks
 

@@ -6,10 +6,9 @@ from contextlib import closing, suppress
 import httpx
 import pytest
 
-from harness import Process, reserve_port, wait_until
+from harness import LocalCluster, Process, reserve_port, wait_until
 from harness.api import HTTP
 
-from .guides.cluster import LocalCluster
 from .guides.tools import Tools, product
 
 BOT = {"Authorization": "Bearer bot-token"}

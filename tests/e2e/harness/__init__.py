@@ -4,6 +4,7 @@ from .api import Api
 from .binaries import REPOSITORY, Binaries
 from .cluster import Cluster
 from .console import ConsoleClient
+from .local_cluster import LocalCluster
 from .node import Node
 from .ports import reserve_node_ports, reserve_port
 from .postgres import Postgres
@@ -18,6 +19,7 @@ __all__ = [
     "Binaries",
     "Cluster",
     "ConsoleClient",
+    "LocalCluster",
     "Node",
     "Postgres",
     "Process",

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import Binaries
+from harness import Binaries, LocalCluster
 
-from .cluster import LocalCluster
 from .compilers import link_packages, transpile
 from .guide import Guide
 from .programs import Program, module_name, pages, programs

@@ -16,11 +16,10 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from harness import Binaries, Postgres, Process, Service, reserve_port, wait_until
+from harness import Binaries, LocalCluster, Postgres, Process, Service, reserve_port, wait_until
 from harness.api import HTTP
 from harness.gateway import MockUpstream
 
-from .cluster import LocalCluster
 from .compilers import executable_name, type_errors
 from .programs import Program, shows
 

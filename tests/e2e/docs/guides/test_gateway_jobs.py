@@ -4,11 +4,10 @@ from contextlib import closing
 
 import pytest
 
-from harness import wait_until
+from harness import LocalCluster, wait_until
 
 from ..pages import blocks
 from . import runs
-from .cluster import LocalCluster
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,9 @@ from contextlib import closing
 import pytest
 
 from docs.pages import blocks
-from harness import REPOSITORY, wait_until
+from harness import REPOSITORY, LocalCluster, wait_until
 
 from . import runs
-from .cluster import LocalCluster
 from .programs import shows
 
 PAGE = "guides/tutorial.md"

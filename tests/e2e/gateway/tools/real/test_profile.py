@@ -1,10 +1,10 @@
 """`ringfence mcp` as a host's only entry, with the directory of a local cluster and no token."""
 
-import json
+from contextlib import closing
 
 import pytest
 
-from harness import Api, wait_until
+from harness import LocalCluster, wait_until
 
 from .hosts import CLIENTS, Endpoint, rejection
 from .servers import combined, filesystem
@@ -13,17 +13,12 @@ from .servers import combined, filesystem
 class Profile:
     """`ringfence up --gateway`, and the host's entries for it."""
 
-    def __init__(self, binaries, spawn, tmp_path, config):
-        file, self._directory = tmp_path / "gateway.toml", tmp_path / "ringfence-data"
-        self._program = binaries.ringfence
-        file.write_text(config)
-        up = spawn(
-            self._program, "up", "--nodes", 1, "--port", 0, "--dir", self._directory, "--gateway", file
-        )
-        wait_until("the gateway listens", lambda: "listening" in up.stdout or not up.running)
-        assert up.running, up.stderr
-        details = json.loads((self._directory / "cluster.json").read_text())
-        self.admin = Api([details["nodes"][0]["api"]], details["tokens"]["admin"])
+    def __init__(self, binaries, cleanup, tmp_path, config):
+        (file := tmp_path / "gateway.toml").write_text(config)
+        cluster = cleanup.enter_context(closing(LocalCluster(tmp_path, binaries, "--gateway", str(file))))
+        wait_until("the gateway listens", lambda: "listening" in cluster.process.stdout)
+        self._program, self._directory = binaries.ringfence, cluster.directory
+        self.admin = cluster.role("admin")
 
     def entry(self, *options):
         command = [self._program, "mcp", "--cluster-dir", self._directory, *options]
@@ -34,8 +29,8 @@ class Profile:
 
 
 @pytest.fixture
-def start(binaries, spawn, tmp_path):
-    return lambda *drafts: Profile(binaries, spawn, tmp_path, combined(*drafts))
+def start(binaries, cleanup, tmp_path):
+    return lambda *drafts: Profile(binaries, cleanup, tmp_path, combined(*drafts))
 
 
 @pytest.fixture

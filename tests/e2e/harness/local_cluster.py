@@ -1,11 +1,13 @@
-"""The local cluster that the guides tell their reader to start."""
+"""The cluster that `ringfence up` starts, as the guides tell their reader to."""
 
 import json
 from pathlib import Path
 from typing import Any
 
-from harness import Api, Binaries, Process, wait_until
-from harness.api import HTTP
+from .api import HTTP, Api
+from .binaries import Binaries
+from .process import Process
+from .wait import wait_until
 
 
 class LocalCluster:
@@ -14,7 +16,7 @@ class LocalCluster:
     def __init__(self, parent: Path, binaries: Binaries, *options: str, nodes: int = 1) -> None:
         self.directory = parent / "ringfence-data"
         command = [binaries.ringfence, "up", "--port", 0, "--nodes", nodes, "--dir", self.directory, *options]
-        self._process = process = Process(command, parent / "up")
+        self.process = process = Process(command, parent / "up")
         try:
             wait_until("the cluster is ready", lambda: "ready " in process.stdout or not process.running)
             assert process.running, process.stderr
@@ -60,4 +62,4 @@ class LocalCluster:
             admin.call("POST", f"/v1/runs/{run['id']}/revoke", {"reason": "the test has ended"})
 
     def close(self) -> None:
-        self._process.stop()
+        self.process.stop()
