@@ -13,6 +13,7 @@ CURRENT = {"If-Match": '"1"'}
 def temporary_database(postgres: Postgres) -> Iterator[str]:
     dsn = postgres.create_database()
     yield dsn
+    # Deleting its files is much slower once they have reached the disk.
     postgres.sql(f"{dsn} dbname=postgres", f"DROP DATABASE {dsn.rpartition('dbname=')[2]} (FORCE)")
 
 

@@ -39,10 +39,8 @@ def name() -> str:
 
 @pytest.fixture
 def dsn(postgres: Postgres) -> Iterator[str]:
-    dsn = postgres.create_database()
-    yield dsn
-    # Deleting its files is much slower once they have reached the disk.
-    postgres.sql(f"{dsn} dbname=postgres", f"DROP DATABASE {dsn.rpartition('dbname=')[2]} (FORCE)")
+    with temporary_database(postgres) as dsn:
+        yield dsn
 
 
 @pytest.fixture(params=in_ci(LANGUAGES, "rust", "fastapi", "express"))
