@@ -9,8 +9,7 @@ from contextlib import ExitStack, closing
 
 import psycopg
 
-from guard.protected_tables.support import CONCLUDE, SCHEMA_0_1_5, admit, request, version
-from guard.sql.grants import COMPLETE
+from guard.protected_tables.support import SCHEMA_0_1_5, admit, request, version
 from guard.sql.support import migrations, value
 from harness import Postgres
 
@@ -25,6 +24,7 @@ UPDATE = "UPDATE items SET version = version + 1 WHERE id = %s"
 RECORDS_SIZE = "SELECT pg_total_relation_size('ringfence.changes')"
 
 UNPROTECTED = migrations("000*") + migrations("001[01]*")
+NO_TABLE = migrations()
 PROTECTED = migrations() + PROTECT
 BEFORE_POSITIONS = migrations("00[01]*") + PROTECT
 WITH_POSITIONS = {
@@ -38,7 +38,10 @@ class Table:
     """A table in its own database, with the guard's schema and the protection that `setup` installs."""
 
     def __init__(self, postgres: Postgres, setup: str, rows: int = ROWS) -> None:
-        self.is_protected, self.ids = setup != UNPROTECTED, itertools.cycle(range(1, rows + 1))
+        self.is_protected, self.ids = (
+            setup not in (UNPROTECTED, NO_TABLE),
+            itertools.cycle(range(1, rows + 1)),
+        )
         self.database = psycopg.connect(postgres.create_database(), autocommit=True)
         self.database.execute(TABLES.format(rows=rows))
         self.database.execute(setup)
@@ -52,14 +55,10 @@ class Table:
         self.database.execute(UPDATE, [next(self.ids)])
 
     def write_as_agent(self) -> None:
-        attempt = request(self.version, "item/1")
         with self.database.transaction():
-            admit(self.database, attempt)
+            admitted = admit(self.database, request(self.version, "item/1", compare=self.is_protected))
             self.database.execute(UPDATE, [1])
-            if self.is_protected:
-                value(self.database, CONCLUDE, attempt, {"record_deferred": True})
-            else:
-                value(self.database, COMPLETE, attempt)
+            admitted.finish()
         self.version += 1
 
     def turn(self, write: Callable[["Table"], None]) -> Cost:
@@ -162,7 +161,7 @@ def main() -> None:
         if arguments.people:
             return
         report("Person, autocommit", *compare_sql(postgres, Table.write_in_autocommit, rounds, *setups))
-        report("Agent, SQL alone", *compare_sql(postgres, Table.write_as_agent, rounds, *setups))
+        report("Agent, SQL alone", *compare_sql(postgres, Table.write_as_agent, rounds, NO_TABLE, PROTECTED))
         report_bulk(postgres, arguments.rows, rounds)
 
 

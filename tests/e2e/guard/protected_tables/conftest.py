@@ -15,6 +15,7 @@ RESET = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables;
     DROP SCHEMA public CASCADE; CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC;
     DELETE FROM ringfence.excluded_tables; DELETE FROM ringfence.failed_approvals;
+    DELETE FROM ringfence.outbox;
     DELETE FROM ringfence.operations; DELETE FROM ringfence.marks; DELETE FROM ringfence.fence_holders;"""
 
 

@@ -6,7 +6,8 @@ import psycopg
 
 from guard.sql.support import Json, value
 
-from .support import grant_for
+from . import calls, released
+from .support import grant_for, has_api
 
 SHOP = """
     CREATE TABLE products (id integer PRIMARY KEY, price integer DEFAULT 10, quantity integer DEFAULT 5,
@@ -22,11 +23,13 @@ STALE, UNREAD = "stale_version", "precondition_required"
 
 
 def position(database: psycopg.Connection) -> str:
-    return str(value(database, "SELECT ringfence.read_position()"))
+    return str(value(database, calls.POSITION if has_api(database) else released.POSITION))
 
 
 def direct_read(database: psycopg.Connection, resource: str) -> str:
-    [(header,)] = database.execute("SELECT ringfence.direct_read(%s)", [resource])
+    [(header,)] = database.execute(
+        calls.DIRECT_READ if has_api(database) else released.DIRECT_READ, [resource]
+    )
     return str(header)
 
 

@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+from weakref import WeakSet
 
 import psycopg
 
@@ -11,6 +12,8 @@ from guard.python_sdk.support import temporary_database
 from guard.sql.grants import Grant
 from guard.sql.support import Json, migrations, value
 from harness import Postgres
+
+from . import calls, released
 
 TABLES = """
     CREATE TABLE notes (id integer PRIMARY KEY, body text DEFAULT '', meta json DEFAULT '{}', last_seen date,
@@ -23,10 +26,12 @@ TABLES = """
 PROTECT = """
     SELECT ringfence.protect('notes', 'note/{id}', ignore => '{last_seen}');
     SELECT ringfence.protect('comments', 'note/{note_id}');"""
-CONCLUDE = """SELECT ringfence.conclude(%s, 200, '[["ETag", "own"], ["link", "a"]]', '', NULL, '[]',
-    %s ? 'record_deferred')"""
+# This compacts all change records, and evicts no response of the last day.
+MAINTAIN = "SELECT ringfence.maintain('cluster', 'default', 86400000);"
 OK = "succeeded"
 SCHEMA_0_1_5 = migrations("000[1-9]*") + migrations("001[0-5]*")
+
+_WITH_API: WeakSet[psycopg.Connection] = WeakSet()
 
 
 @contextmanager
@@ -65,9 +70,20 @@ def edit(row: int, table: str = "notes") -> str:
     return f"UPDATE {table} SET body = body || 'x' WHERE id = {row};"
 
 
+def has_api(database: psycopg.Connection) -> bool:
+    """Whether today's guards can use the schema. An earlier one gets the calls of its own release."""
+    if database not in _WITH_API and value(database, "SELECT to_regproc('ringfence.begin_write')"):
+        _WITH_API.add(database)
+    return database in _WITH_API
+
+
 def version(database: psycopg.Connection, resource: str = "note/1") -> Any:
-    [(found,)] = database.execute("SELECT ringfence.version(%s)", [resource])
+    [(found,)] = database.execute(calls.VERSION if has_api(database) else released.VERSION, [resource])
     return found
+
+
+def observe(database: psycopg.Connection, grant: Grant) -> None:
+    value(database, calls.OBSERVE if has_api(database) else released.OBSERVE, grant.claims)
 
 
 def grant_for(*scopes: str) -> Grant:
@@ -80,11 +96,22 @@ def request(seen: int | None, resource: str = "note/1", *other_scopes: str, **fi
     return grant_for(resource, *other_scopes).attempt(compare=True, expected_versions=expected) | fields
 
 
-def admit(database: psycopg.Connection, attempt: Json) -> Any:
-    verdict = value(database, "SELECT ringfence.enter(%s, %s->>'resource')", attempt, attempt)
-    if verdict["verdict"] == "refused":
-        value(database, "SELECT ringfence.reject(%s)", verdict)
-    return verdict
+def new_write(database: psycopg.Connection, attempt: Json) -> calls.Write:
+    return (calls.Write if has_api(database) else released.Write)(database, attempt)
+
+
+def admit(database: psycopg.Connection, attempt: Json) -> calls.Write:
+    """Begin a write, or raise its refusal."""
+    admitted = new_write(database, attempt)
+    admitted.begin()
+    return admitted
+
+
+def admission(database: psycopg.Connection, attempt: Json) -> str:
+    """Return the error code of an attempt's admission, or its verdict if there is none. Stores nothing."""
+    with transaction(database) as result, database.transaction(force_rollback=True):
+        return str(admit(database, attempt).verdict["verdict"])
+    return str(result["outcome"])
 
 
 @contextmanager
@@ -104,22 +131,33 @@ def transaction(database: psycopg.Connection) -> Iterator[Json]:
 
 
 @contextmanager
+def attempting(current: calls.Write) -> Iterator[Json]:
+    """Like `transaction`, but a rejection is recorded after the rollback."""
+    with transaction(current.database) as result:
+        yield result
+    if result["outcome"] != OK:
+        current.record_rejection(result)
+
+
+@contextmanager
 def guarded(database: psycopg.Connection, attempt: Json) -> Iterator[Json]:
     """Run the block as the handler of an attempt that admission permits."""
-    with transaction(database) as result:
-        verdict = admit(database, attempt)
+    with attempting(current := new_write(database, attempt)) as result:
+        current.begin()
         yield result
-        result |= value(database, CONCLUDE, attempt, verdict)
+        result |= current.finish()
+
+
+def run_write(current: calls.Write, handler: str) -> Json:
+    with attempting(current) as result:
+        current.begin()
+        current.database.execute(handler)
+        result |= current.finish()
+    return result
 
 
 def write(database: psycopg.Connection, attempt: Json, handler: str = edit(1)) -> Json:
-    with transaction(database) as result:
-        verdict = admit(database, attempt)
-        database.execute(handler)
-        result |= value(database, CONCLUDE, attempt, verdict)
-    if result["outcome"] != OK:
-        value(database, "SELECT ringfence.observe(%s)", attempt["grant"])
-    return result
+    return run_write(new_write(database, attempt), handler)
 
 
 def rows(database: psycopg.Connection) -> list[Any]:

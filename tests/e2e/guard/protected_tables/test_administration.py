@@ -9,7 +9,6 @@ import pytest
 from ringfence.guard import migrate
 
 from docs.pages import blocks
-from guard.sql.grants import observe
 from guard.sql.support import migrations, value
 from harness import wait_until
 
@@ -21,6 +20,7 @@ from .support import (
     dsn_of,
     edit,
     grant_for,
+    observe,
     owned_database,
     request,
     version,

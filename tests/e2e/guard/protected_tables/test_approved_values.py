@@ -228,8 +228,7 @@ def test_two_failures_for_a_column_end_the_requests_until_it_is_listed_or_a_day_
 
     def fail(handler=handler):
         attempt = approve(inventory, handler)
-        columns = inventory.run(attempt, handler)["columns"]
-        assert value(database, "SELECT ringfence.note_failed_approval(%s, %s)", attempt, columns)
+        assert inventory.run(attempt, handler)["columns"]
 
     def ask(**fields):
         return inventory.run(inventory.attempt("device/**", resource="device") | fields, handler)["outcome"]

@@ -9,7 +9,7 @@ from psycopg.types.json import Jsonb
 from guard.sql.support import migrations, value
 
 from .shop import STALE, checked, position
-from .support import OK, PROTECT, TABLES, begin, edit, request, transaction, version, write
+from .support import OK, PROTECT, TABLES, begin, edit, grant_for, request, transaction, version, write
 
 Database = psycopg.Connection
 
@@ -164,10 +164,13 @@ def test_agent_is_checked_after_a_large_statement_in_its_transaction(store: Data
 
 
 def test_write_that_is_admitted_during_a_large_statement_fails(store: Database) -> None:
-    attempt = Jsonb(request(version(store, "product/1"), "product/1"))
-    admit = f"WITH raised AS ({RAISE} RETURNING 1) SELECT ringfence.enter(%s, 'product/1') FROM raised"
+    claims, expected = Jsonb(grant_for("product/1").claims), [str(version(store, "product/1"))]
+    admit = f"""WITH raised AS ({RAISE} RETURNING 1)
+        SELECT ringfence.begin_write(%s, 'k', 'f', 'product/1', 'put', is_protected => true,
+            expected_versions => %s)
+        FROM raised HAVING count(*) > 0"""
     with pytest.raises(psycopg.DatabaseError, match="protected table"), transaction(store):
-        store.execute(f"{admit} HAVING count(*) > 0", [attempt])
+        store.execute(admit, [claims, expected])
 
 
 @pytest.mark.matrix
@@ -299,7 +302,7 @@ def test_upgrade_skips_a_busy_table_and_outdates_no_read(empty: Database) -> Non
     empty.execute("UPDATE comments SET body = 'new' WHERE note_id = 3")
     assert version(empty, "note/3") == other + 301
 
-    is_current = "SELECT ringfence.is_protected_as(%s, %s, %s, '{}', '{}', '{}')"
+    is_current = "SELECT ringfence.keep_protection(%s, %s, %s, '{}', '{}', '{}')"
     assert empty.execute(is_current, ["notes", "note/{id}", ["last_seen"]]).fetchone() == (True,)
     assert empty.execute(is_current, ["comments", "note/{note_id}", []]).fetchone() == (False,)
 

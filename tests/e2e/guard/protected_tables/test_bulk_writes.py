@@ -6,11 +6,10 @@ from threading import Barrier
 import pytest
 
 from guard.sql.grants import await_block
-from guard.sql.support import value
 
 from .inventory import DELETE, STALE, Inventory
 from .shop import position
-from .support import CONCLUDE, OK, admit, guarded
+from .support import OK, admit, transaction
 
 PORTS = "INSERT INTO ports (device) SELECT id FROM devices, generate_series(1, 100) ORDER BY id"
 
@@ -50,9 +49,10 @@ def test_one_blocked_resource_among_many_stops_the_write(inventory):
 @pytest.mark.matrix
 def test_cascades_on_separate_rows_do_not_wait_for_each_other(inventory, connect):
     def cascade(database, attempt):
-        with guarded(database, attempt) as result:
+        with transaction(database) as result:
+            admitted = admit(database, attempt)
             database.execute(f"DELETE FROM devices WHERE id = {attempt['resource'][-1]}")
-            database.execute("SELECT ringfence.check_changes()")
+            admitted.finish()
             all_checked.wait(30)
         return result["outcome"]
 
@@ -72,9 +72,9 @@ def test_large_writes_of_resources_with_parts_take_turns(inventory, connect):
 
     with ThreadPoolExecutor(1) as threads:
         with first.transaction():
-            verdict = admit(first, attempt)
+            admitted = admit(first, attempt)
             first.execute(DELETE)
-            value(first, CONCLUDE, attempt, verdict)
+            admitted.finish()
             waiting = threads.submit(second.run, other, "DELETE FROM devices WHERE id = 2")
             await_block(first, second.database.info.backend_pid)
             # An agent waits only 100 ms for a person.

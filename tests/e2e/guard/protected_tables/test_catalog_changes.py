@@ -4,9 +4,9 @@ import pytest
 
 from guard.sql.support import value
 
-from .common_write import ITEMS, UPDATE, common_write, read, send
+from .common_write import ITEMS, UPDATE, attempt_with, common_write, read, send
 from .shop import STALE
-from .support import OK, transaction
+from .support import OK, grant_for, observe, transaction, write
 
 DENIED = "action_not_permitted"
 UNSEEN_EDITS = {
@@ -28,11 +28,9 @@ def stamped(agent):
 def test_an_edit_without_a_trigger_is_noticed(agent, person, change):
     positions = read(agent)
     person.execute(UNSEEN_EDITS[change])
-    with transaction(agent) as result:
-        send(agent, positions, lambda: agent.execute(UPDATE))
-    assert result["outcome"] == STALE
+    assert write(agent, attempt_with(positions), UPDATE)["outcome"] == STALE
 
-    value(agent, "SELECT ringfence.notice_layouts()")
+    # The record of that rejection has stored the table's new layout.
     assert [common_write(agent)["outcome"] for _ in range(2)] == [OK, OK]
 
 
@@ -54,8 +52,8 @@ def test_a_new_deferred_trigger_runs_before_the_checks(agent, person):
     person.execute("""CREATE FUNCTION spread() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN UPDATE items SET cents = 9 WHERE id = 2; RETURN NULL; END';
         CREATE CONSTRAINT TRIGGER spread AFTER UPDATE ON items DEFERRABLE INITIALLY DEFERRED
-            FOR EACH ROW WHEN (NEW.id = 1) EXECUTE FUNCTION spread();
-        SELECT ringfence.notice_layouts()""")
+            FOR EACH ROW WHEN (NEW.id = 1) EXECUTE FUNCTION spread()""")
+    observe(person, grant_for("item/1"))
     for _ in range(2):
         positions = read(agent)
         with transaction(agent) as result:

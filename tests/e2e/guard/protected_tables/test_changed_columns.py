@@ -146,7 +146,9 @@ def test_refresh_learns_a_new_column_and_outdates_no_read(agent, person):
     person.execute("ALTER TABLE products ADD color text")
     by(person, "ann", "UPDATE products SET color = 'red', price = 1 WHERE id = 1")
     later = read(agent)
-    person.execute("SELECT pg_sleep(0.001), ringfence.refresh_columns('products')")
+    person.execute("SELECT pg_sleep(0.001)")
+    options = "'product/{id}', '{updated}', '{quantity}', '{}', '{}'"
+    assert value(person, f"SELECT ringfence.keep_protection('products', {options})")
     assert conflict(agent, attempt) == ([{"actor": "ann", "columns": ["products.price"]}], True)
 
     by(person, "bob", "UPDATE products SET color = 'blue' WHERE id = 1")

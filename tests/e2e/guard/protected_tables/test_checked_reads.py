@@ -6,13 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from guard.sql.grants import observe
 from guard.sql.support import value
 from harness import wait_until
 
 from .common_write import ITEMS, UPDATE, send
 from .shop import SHOP, STALE, checked, position
-from .support import CONCLUDE, OK, admit, edit, grant_for, guarded, transaction, write
+from .support import OK, admit, edit, grant_for, guarded, observe, transaction, write
 
 PRICE = "UPDATE products SET price = price + 1 WHERE id = {}"
 ENABLE = "ALTER TABLE products ENABLE TRIGGER USER"
@@ -134,9 +133,9 @@ def test_plain_update_yields_to_an_open_insertion_into_what_it_has_read(agent, c
     observe(agent, grant_for("item/1"))
     other = connect()
     with agent.transaction():
-        verdict = admit(agent, first)
+        admitted = admit(agent, first)
         agent.execute("INSERT INTO tags VALUES (1)")
-        value(agent, CONCLUDE, first, verdict)
+        admitted.finish()
         assert item_write(other, header(seen, "product/1"))["outcome"] == "busy"
     assert item_write(other, header(seen, "product/1"))["outcome"] == STALE
 
@@ -186,9 +185,9 @@ def test_write_yields_to_an_open_one_that_changes_what_it_has_read(agent, connec
     other = connect()
 
     with agent.transaction():
-        verdict = admit(agent, first)
+        admitted = admit(agent, first)
         agent.execute(statement.format(1))
-        value(agent, CONCLUDE, first, verdict)
+        admitted.finish()
         second["resource"] = "offer"
         assert write(other, second, statement.format(2))["outcome"] == "busy"
     assert write(other, second, statement.format(2))["outcome"] == STALE
@@ -202,7 +201,7 @@ def test_writes_that_have_only_read_the_same_resource_do_not_wait(agent, connect
         checked(header(seen, f"note/{n}", "product/1"), resource=f"note/{n}", grant=claims) for n in (1, 2)
     )
     with agent.transaction():
-        verdict = admit(agent, first)
+        admitted = admit(agent, first)
         agent.execute(edit(1))
-        value(agent, CONCLUDE, first, verdict)
+        admitted.finish()
         assert write(connect(), second, edit(2))["outcome"] == OK

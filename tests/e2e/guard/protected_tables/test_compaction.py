@@ -4,8 +4,8 @@ import pytest
 
 from guard.sql.support import value
 
-from .shop import SHOP, STALE, checked, position
-from .support import OK, begin, version, write
+from .shop import SHOP, STALE, checked, direct_read, position
+from .support import MAINTAIN, OK, begin, version, write
 
 EDIT = "UPDATE products SET price = price + 1 WHERE id = 1;"
 SHELVE = "UPDATE stock SET shelf = shelf + 1 WHERE id = 1;"
@@ -40,7 +40,7 @@ def test_maintenance_keeps_the_writer_of_a_run_apart(agent, person, edit_is_seen
         assert save(agent, seen, WRITER, check_positions=edit_is_seen) == OK
 
     before = version(agent, "product/1")
-    person.execute("SELECT ringfence.compact_all()")
+    person.execute(MAINTAIN)
     assert (value(person, RECORDS), version(agent, "product/1")) == (2, before)
     assert save(agent, seen, OTHER) == STALE
     assert save(agent, seen, WRITER) == (OK if edit_is_seen else STALE)
@@ -49,11 +49,11 @@ def test_maintenance_keeps_the_writer_of_a_run_apart(agent, person, edit_is_seen
 def test_a_sum_of_own_changes_does_not_offset_those_of_others(agent, person):
     for _ in range(9):
         assert save(agent, position(agent), WRITER) == OK
-    read = value(agent, "SELECT ringfence.direct_read('product/1')")
+    read = direct_read(agent, "product/1")
     # With one more save, the sum weighs as much as the changes since the read.
     as_person(person, SHELVE * 9)
     assert save(agent, position(agent), WRITER) == OK
-    assert save(agent, read, WRITER, handler="SELECT ringfence.compact_all();" + EDIT) == STALE
+    assert save(agent, read, WRITER, handler=MAINTAIN + EDIT) == STALE
 
 
 @pytest.mark.matrix_except("product/1")

@@ -9,7 +9,7 @@ import pytest
 from guard.sql.support import migrations, value
 from harness import Postgres
 
-from .support import OK, PROTECT, TABLES, dsn_of, edit, request, version, write
+from .support import OK, PROTECT, TABLES, dsn_of, edit, grant_for, observe, request, version, write
 
 SCHEMA_0_2_0 = migrations("00[01]*") + migrations("002[0-5]*")
 UPGRADE = migrations().removeprefix(SCHEMA_0_2_0)
@@ -33,7 +33,7 @@ def clone(postgres, cleanup):
 
 
 def is_taken_for_restored(database):
-    database.execute("SELECT ringfence.notice_failover()")
+    observe(database, grant_for("note/1"))
     return value(database, IS_RESTORED)
 
 
@@ -42,7 +42,7 @@ def assert_no_lost_edit(original, copy):
     original.execute(edit(1))
     lost = version(original)
     copy.execute(edit(1))
-    copy.execute("SELECT ringfence.notice_failover()")
+    assert is_taken_for_restored(copy)
 
     for seen, expected in ((lost, "stale_version"), (version(copy), OK)):
         renewed = request(seen)
@@ -113,5 +113,6 @@ def test_the_restore_of_a_restored_database_is_noticed(empty, postgres, cleanup,
     floor = value(first, "SELECT version_floor FROM ringfence.history")
 
     _, second = restored(dsn)
-    second.execute(migrations().removeprefix(schema) + "SELECT ringfence.notice_failover()")
+    second.execute(migrations().removeprefix(schema))
+    assert is_taken_for_restored(second)
     assert value(second, "SELECT version_floor FROM ringfence.history") > floor

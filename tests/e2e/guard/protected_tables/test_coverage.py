@@ -5,16 +5,16 @@ from contextlib import suppress
 import psycopg
 import pytest
 
-from guard.sql.grants import COMPLETE, Grant, observe
-from guard.sql.support import judge, value
+from guard.sql.grants import Grant
+from guard.sql.support import value
 
 from .support import (
-    CONCLUDE,
     OK,
     admit,
     edit,
     grant_for,
     guarded,
+    observe,
     request,
     rows,
     transaction,
@@ -107,12 +107,12 @@ def test_other_resource_is_blocked_by_its_external_effect(agent):
 
 def test_external_effect_needs_a_current_fence_for_another_resource(agent):
     attempt = request(version(agent), "note/1", "note/2", deadline_ms=60_000)
-    verdict = admit(agent, attempt)
+    admitted = admit(agent, attempt)
     observe(agent, Grant("cluster", 2, {"note/2": "x"}))
     with transaction(agent) as result:
-        value(agent, "SELECT ringfence.resume(%s, %s)", attempt, verdict)
+        admitted.resume()
         agent.execute(edit(2))
-        value(agent, CONCLUDE, attempt, verdict)
+        admitted.finish()
     assert result["outcome"] == "stale_fence"
 
 
@@ -170,22 +170,16 @@ def test_handler_that_resets_all_settings_fails(agent):
 
 
 @pytest.mark.parametrize(("note", "outcome"), [(2, "out_of_scope"), (9, OK)])
-def test_deferred_trigger_is_checked_at_the_commit(agent, note, outcome):
+def test_deferred_trigger_is_checked(agent, note, outcome):
     agent.execute(TOUCH_AT_COMMIT.format(edit(note)))
     assert write(agent, request(None, "notes"), CREATE)["outcome"] == outcome
 
 
-@pytest.mark.parametrize("path", ["judge", "enter"])
-def test_calls_of_released_guards_are_covered(agent, path):
+def test_route_with_its_own_version_column_is_covered(agent):
     grant = grant_for("note/1", "note/3")
     observe(agent, grant)
     for note, outcome in [(1, OK), (2, "out_of_scope"), (3, OK)]:
-        attempt = grant.attempt(expected_versions=["7"])
-        with transaction(agent) as result:
-            (judge if path == "judge" else admit)(agent, attempt)
-            agent.execute(edit(note))
-            value(agent, "SELECT ringfence.finish(%s, 200)" if path == "judge" else COMPLETE, attempt)
-        assert result["outcome"] == outcome
+        assert write(agent, grant.attempt(expected_versions=["7"]), edit(note))["outcome"] == outcome
 
 
 @pytest.mark.matrix_except("2-*")
@@ -205,7 +199,7 @@ def test_requests_can_share_a_test_transaction(agent):
     with agent.transaction():
         seen = write(agent, request(version(agent)))["version"]
         seen = write(agent, request(seen))["version"]
-        agent.execute("SELECT ringfence.leave();" + edit(1) + edit(2))
+        agent.execute("SELECT ringfence.leave_write();" + edit(1) + edit(2))
         assert write(agent, request(seen))["outcome"] == "stale_version"
 
 

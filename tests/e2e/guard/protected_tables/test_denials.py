@@ -2,10 +2,7 @@
 
 import pytest
 
-from guard.sql.support import value
-
 from .support import (
-    CONCLUDE,
     OK,
     admit,
     edit,
@@ -111,9 +108,9 @@ def test_handler_is_stopped_at_its_change_to_a_denied_new_row(agent):
 
 def test_second_transaction_of_an_approved_effect_is_denied(agent):
     attempt = request(version(agent), deadline_ms=60_000)
-    verdict = admit(agent, under([deny("note/*/12"), APPROVE], attempt, is_approved=True))
+    admitted = admit(agent, under([deny("note/*/12"), APPROVE], attempt, is_approved=True))
     with transaction(agent) as result:
-        value(agent, "SELECT ringfence.resume(%s, %s)", attempt, verdict)
+        admitted.resume()
         agent.execute(DELETE)
-        value(agent, CONCLUDE, attempt, verdict)
+        admitted.finish()
     assert result["outcome"] == DENIED

@@ -2,13 +2,12 @@
 
 import psycopg
 import pytest
-from psycopg.types.json import Jsonb
 
 from guard.sql.support import value
 
 from .inventory import DELETE, HELD, MISMATCH, PRICE, STALE, Inventory, approved, counts
 from .shop import position
-from .support import CONCLUDE, OK, admit, guarded, transaction
+from .support import OK, admit, guarded, transaction
 
 FORBIDDEN = "action_not_permitted"
 NEW_PORT = "INSERT INTO ports (device) VALUES (1)"
@@ -128,48 +127,49 @@ def test_a_grant_that_does_not_mark_denials_gets_no_covers(inventory):
     assert (result["outcome"], result["resource"]) == (HELD, "port/1") and "summary" not in result
 
 
+def end_as(admitted, ending):
+    """End an open write whose handler has failed, and either store its response or free its key."""
+    if ending == "failed":
+        admitted.finish(status=422, state="failed")
+    else:
+        admitted.fail(ending)
+
+
 @pytest.mark.matrix_except("abandon-device/*")
 @pytest.mark.parametrize("held", ["device/**", "port/**"])
-@pytest.mark.parametrize(
-    "ending",
-    [
-        "SELECT ringfence.abandon()",
-        "SELECT ringfence.abandon(); CLOSE ALL",
-        "SELECT ringfence.complete(current_setting('ringfence.write')::jsonb->'attempt', 400, '[]', '', "
-        "'failed', NULL, NULL)",
-    ],
-    ids=["abandon", "close", "fail"],
-)
+@pytest.mark.parametrize("ending", ["abandon", "close", "fail"])
 def test_a_dry_run_cannot_commit(inventory, held, ending):
     before, database = inventory.rows(), inventory.database
     with pytest.raises(psycopg.DatabaseError, match="can commit only after"), database.transaction():
-        admit(database, inventory.attempt(held))
-        database.execute(f"{DELETE}; {ending}")
+        admitted = admit(database, inventory.attempt(held))
+        database.execute(DELETE)
+        end_as(admitted, "failed" if ending == "fail" else "freed")
+        if ending == "close":
+            database.execute("CLOSE ALL")
     assert inventory.rows() == before
 
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("resource", ["device/1", "device/01"])
 @pytest.mark.parametrize(
-    ("admission", "ending", "states"),
-    [
-        ("enter(%(attempt)s, 'a')", "abandon()", []),
-        ("judge(%(attempt)s)", "free(%(attempt)s)", []),
-        ("judge(%(attempt)s)", "finish(%(attempt)s, 422, of_state => 'failed')", [("failed",)]),
-    ],
+    ("business_key", "ending", "states"),
+    [(None, "freed", []), ("order-1", "freed", []), ("order-1", "failed", [("failed",)])],
     ids=["abandon", "free", "finish"],
 )
 def test_a_failed_dry_run_commits_its_fence_only_after_a_rollback(
-    inventory, resource, admission, ending, states
+    inventory, resource, business_key, ending, states
 ):
+    """A write with a business key has its record from the admission on, and any other gets it at the end."""
+
     def run(handler):
         with database.transaction():
-            database.execute(f"SELECT ringfence.{admission}", attempt)
-            database.execute(f"SAVEPOINT handler; INSERT INTO audit VALUES ('a'); {handler}")
-            database.execute(f"SELECT ringfence.{ending}", attempt)
+            admitted = admit(database, attempt)
+            assert ("record_deferred" in admitted.verdict) == (business_key is None)
+            database.execute(f"INSERT INTO audit VALUES ('a'); {handler}")
+            end_as(admitted, ending)
 
     database = inventory.database
-    attempt = {"attempt": Jsonb(inventory.attempt(resource, resource=resource))}
+    attempt = inventory.attempt(resource, resource=resource, business_key=business_key)
     with pytest.raises(psycopg.DatabaseError, match="can commit only after"):
         run("")
 
@@ -181,7 +181,7 @@ def test_a_failed_dry_run_commits_its_fence_only_after_a_rollback(
 @pytest.mark.matrix
 def test_a_handler_can_commit_and_check_its_constraints(inventory):
     attempt = inventory.attempt("port/**")
-    handler = f"{DELETE}; SELECT ringfence.check_so_far(); DELETE FROM devices WHERE id = 2"
+    handler = f"{DELETE}; SELECT ringfence.checkpoint(); DELETE FROM devices WHERE id = 2"
     result = inventory.run(attempt, f"{handler}; SET CONSTRAINTS ALL IMMEDIATE")
     assert len(result["covers"]) == 48 and counts(result["summary"])["devices"] == (0, 0, 2)
     assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
@@ -200,9 +200,9 @@ def test_a_nested_write_is_part_of_the_summary_and_needs_the_same_promise(invent
         with guarded(database, outer) as result:
             database.execute(PRICE)
             inner = inventory.attempt(resource="device/2", **fields)
-            verdict = admit(database, inner)
+            admitted = admit(database, inner)
             database.execute("UPDATE devices SET cents = 1 WHERE id = 2")
-            value(database, CONCLUDE, inner, verdict)
+            admitted.finish()
         return result
 
     database, outer = inventory.database, inventory.attempt("device/1")

@@ -1,4 +1,4 @@
-"""`check_so_far` raises the rejection that the end of the write would, and passes what that would pass."""
+"""`checkpoint` raises the rejection that the end of the write would, and passes what that would pass."""
 
 import random
 
@@ -8,9 +8,9 @@ from psycopg.errors import LockNotAvailable
 from guard.sql.support import value
 
 from .shop import SHOP, STALE, UNREAD, checked, position
-from .support import OK, admit, edit, grant_for, guarded, request, transaction, version, write
+from .support import OK, admit, edit, grant_for, guarded, observe, request, transaction, version, write
 
-CHECK = "SELECT ringfence.check_so_far();"
+CHECK = "SELECT ringfence.checkpoint();"
 EDIT = "UPDATE products SET price = price + 1 WHERE id = 1;"
 SALE = "UPDATE products SET quantity = quantity - 1 WHERE id = 1;"
 SHELVE = "UPDATE stock SET shelf = shelf + 1 WHERE id = 1;"
@@ -147,7 +147,7 @@ def test_second_agent_on_a_resource_stops_at_its_check(agent, connect, seen):
     """The two change different rows, so without the lock both would continue, and one would fail late."""
     other = connect()
     attempt = checked(seen)
-    value(agent, "SELECT ringfence.observe(%s)", attempt["grant"])
+    observe(agent, grant_for("product/**", "offer/**"))
     second = attempt | {"key": "second", "resource": "product/all"}
 
     with guarded(agent, attempt) as result:
@@ -164,7 +164,7 @@ def test_second_agent_on_a_resource_stops_at_its_check(agent, connect, seen):
 def test_checks_take_64_locks_in_all_and_delay_no_other_write(agent, connect):
     agent.execute("INSERT INTO products SELECT generate_series(5, 200)")
     attempt = checked(position(agent))
-    value(agent, "SELECT ringfence.observe(%s)", attempt["grant"])
+    observe(agent, grant_for("product/**", "offer/**"))
     other, second = connect(), attempt | {"key": "second", "resource": "product/all"}
 
     with guarded(agent, attempt) as result:

@@ -17,8 +17,9 @@ from guard.sql.support import migrations, value
 from guard.sql.test_durability import WAL_WRITER, is_disconnected, pause_if_idle, reconnect
 from harness import Postgres, wait_until
 
+from .calls import VERSION
 from .shop import SHOP, STALE, checked, position
-from .support import OK, dsn_of, owned_database, request, version, write
+from .support import OK, dsn_of, grant_for, observe, owned_database, request, version, write
 
 EDIT = "UPDATE products SET price = price + 1 WHERE id = 1"
 # Each recovery empties the table in this way. The first tests show that with real crashes.
@@ -30,7 +31,8 @@ READER = (
 
 
 def epoch(dsn):
-    return query(dsn, "SELECT ringfence.read_position()")[0][:20]
+    with psycopg.connect(dsn, autocommit=True) as database:
+        return position(database)[:20]
 
 
 def test_crash_of_one_process_ends_the_epoch(cleanup):
@@ -71,15 +73,16 @@ def test_epoch_rises_with_a_promotion_and_with_a_later_crash(postgres, cleanup):
     query(standby.dsn, f"ALTER SYSTEM SET primary_conninfo = '{database.primary.dsn}'")
     query(standby.dsn, "SELECT pg_reload_conf()")
 
-    postgres.sql(database.dsn, f"{migrations()}{SHOP}{FORGET}; SELECT ringfence.notice_start()")
+    postgres.sql(database.dsn, f"{migrations()}{SHOP}{FORGET}")
+    with psycopg.connect(database.dsn, autocommit=True) as connection:
+        observe(connection, grant_for("note/1"))
     first = epoch(database.dsn)
     [sent] = query(database.dsn, "SELECT pg_current_wal_flush_lsn()")
     replayed = "SELECT pg_last_wal_replay_lsn() >= %s"
     wait_until("the standby has caught up", lambda: query(standby.dsn, replayed, sent)[0])
     with pytest.raises(psycopg.DatabaseError, match="send the reads of agents to the primary"):
         epoch(standby.dsn)
-    read = "SELECT ringfence.version('product/1')"
-    assert query(standby.dsn, read) == query(database.dsn, read) != [None]
+    assert query(standby.dsn, VERSION, "product/1") == query(database.dsn, VERSION, "product/1") != [None]
 
     database.fail_over(standby)
     with psycopg.connect(database.dsn, autocommit=True) as connection:
@@ -133,7 +136,7 @@ def test_a_copy_of_the_disk_reuses_no_version(postgres, cleanup, tmp_path):
     server.shut_down()
     subprocess.run(["cp", "-a", server.data_dir, tmp_path / "copy"], check=True)
     server.start()
-    [lost] = query(database.dsn, "SELECT ringfence.version('product/1')")
+    [lost] = query(database.dsn, VERSION, "product/1")
     postgres.sql(database.dsn, EDIT)
 
     server.shut_down()
@@ -187,7 +190,7 @@ def test_read_only_transaction_gets_a_foreign_position_until_a_refill(agent, per
     assert position(person) == FOREIGN
     assert write(agent, checked(FOREIGN), EDIT)["outcome"] == STALE
 
-    # The call of `observe` after that rejection has refilled the table.
+    # The call of `fail_write` after that rejection has refilled the table.
     assert write(agent, checked(FOREIGN, f"product/1={position(person)}"), EDIT)["outcome"] == OK
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from guard.sql.support import Json, value
+from guard.sql.support import Json
 
 from .support import OK, edit, request, rows, transaction, version, write
 from .support import admit as admit_or_raise
@@ -86,7 +86,7 @@ def test_strictest_rule_applies(agent, attempt, admit):
     result = write(agent, approved(large, further_actions=[]))
     assert (result["outcome"], result["what"]) == (MISMATCH, "the action")
     assert write(agent, approved(large))["outcome"] == OK
-    assert value(agent, "SELECT ringfence.judge(%s)", large)["outcome"] == "replayed"
+    assert admit_or_raise(agent, large).verdict["outcome"] == "replayed"
 
 
 def test_rules_on_a_further_action_apply_to_other_rows(agent, attempt):

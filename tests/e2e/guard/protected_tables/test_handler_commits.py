@@ -10,10 +10,10 @@ def test_servers_idle_timeout_does_not_end_the_transaction_after_a_handlers_comm
     agent.execute("SET idle_in_transaction_session_timeout = '1min'")
     attempt = request(version(agent))
     with agent.transaction():
-        admit(agent, attempt)
+        admitted = admit(agent, attempt)
         agent.execute(edit(1))
-        earlier = value(agent, "SELECT ringfence.prepare_commit(%s)", attempt)
+        earlier = admitted.commit()
     with agent.transaction(force_rollback=True):
-        value(agent, "SELECT ringfence.continue_write(%s)", earlier)
+        admitted.resume(earlier)
         assert value(agent, show) == "0"
     assert value(agent, show) == "1min"

@@ -10,10 +10,10 @@ from threading import Event
 
 import pytest
 
-from guard.sql.grants import COMPLETE, Grant
+from guard.sql.grants import Grant
 from guard.sql.support import value
 
-from .support import CONCLUDE, OK, admit, transaction
+from .support import OK, admit, transaction
 
 SETUP = """
     ALTER TABLE notes ADD version integer DEFAULT 1;
@@ -62,25 +62,24 @@ def write_once(database, choices, is_protected):
     source = f"ringfence.version('note/{note}')" if is_protected else "version"
     [(version, seen)] = database.execute(READ.format(version=source, note=note))
     grant = Grant("cluster", note, {f"note/{note}": "o"})
-    attempt = grant.attempt(compare=True, expected_versions=[str(version)])
+    attempt = grant.attempt(compare=is_protected, expected_versions=[str(version)])
     [handler] = choices.choices([EDIT_NOTE, EDIT_COMMENT, UPSERT], [3, 3, 1])
     handler, pause_s = handler.format(note=note, text=choices.random()), choices.uniform(0, 0.005)
 
     time.sleep(pause_s)
     with transaction(database) as result:
-        verdict = admit(database, attempt)
+        admitted = admit(database, attempt)
         value(database, "SELECT set_config('test.agent', %s::text, true)", {"note": note, "seen": seen})
         time.sleep(pause_s)
         if is_protected:
             database.execute(handler)
-            value(database, CONCLUDE, attempt, verdict)
         else:
             # This is the best that a route with its own version column can do.
             database.execute("SET LOCAL lock_timeout = 50")
             count = "UPDATE notes SET version = version + 1 WHERE id = %s AND version = %s"
             if database.execute(count, [note, version]).rowcount:
                 database.execute(handler)
-            value(database, COMPLETE, attempt)
+        admitted.finish()
     return result["outcome"]
 
 

@@ -16,11 +16,12 @@ import pytest
 from ringfence.guard import migrate
 
 from guard.sql.grants import Grant
-from guard.sql.support import judge, migrations_of_0_2_0, value
+from guard.sql.support import migrations_of_0_2_0, value
 from harness import wait_until
 
+from . import released
 from .shop import STALE, checked, direct_read, position
-from .support import OK, dsn_of, version, write
+from .support import OK, admission, dsn_of, run_write, version, write
 
 ROWS, OPERATIONS = 1_000_000, 250_000
 # Each write adds 1 to `edits`. People and the first agent share rows, and the other agents have their own.
@@ -94,7 +95,7 @@ class Load:
             row = choose_row()
             attempt, handler = increment(database, row, next(self.fences))
             try:
-                outcome = write(database, attempt, handler)["outcome"]
+                outcome = run_write(released.Write(database, attempt), handler)["outcome"]
             except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
                 outcome = "busy"
 
@@ -162,7 +163,7 @@ def test_nothing_is_lost_and_people_wait_for_at_most_a_second(empty, postgres):
     assert value(empty, STORED) == stored
     assert write(empty, *outdated)["outcome"] == STALE
     older = Grant("cluster", 499, {"item/500": "x"})
-    assert (judge(empty, older.attempt()), judge(empty, older.attempt(key="old-500"))) == (
+    assert (admission(empty, older.attempt()), admission(empty, older.attempt(key="old-500"))) == (
         "stale_fence",
         "done",
     )

@@ -56,7 +56,7 @@ def test_record_without_a_response_keeps_the_position_and_the_resources(agent):
 @pytest.mark.matrix
 def test_kept_headers_are_evicted_with_the_responses(agent):
     create(agent, CREATE, None)
-    retire = "SELECT ringfence.retire_before(cluster, tenant, ended_unix_ms + %s) FROM ringfence.operations"
+    retire = "SELECT ringfence.maintain(cluster, tenant, 0, ended_unix_ms + %s) FROM ringfence.operations"
     agent.execute(retire, [0])
     assert "kept_headers" in look_up(agent, "ann")
 

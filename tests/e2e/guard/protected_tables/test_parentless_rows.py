@@ -12,7 +12,7 @@ DELETE = "DELETE FROM comments WHERE id = 98;"
 ADOPT = "UPDATE comments SET note_id = 1 WHERE id = 98;"
 ADOPT_AND_EDIT = "UPDATE comments SET note_id = 1, body = 'agent' WHERE id = 98;"
 UPSERT = "INSERT INTO comments VALUES (98, NULL, 'agent') ON CONFLICT (id) DO UPDATE SET body = 'agent';"
-CHECK = "SELECT ringfence.check_so_far();"
+CHECK = "SELECT ringfence.checkpoint();"
 
 
 @pytest.fixture(autouse=True)

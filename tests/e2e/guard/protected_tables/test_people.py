@@ -8,7 +8,7 @@ import pytest
 from guard.sql.grants import await_block
 from guard.sql.support import value
 
-from .support import OK, begin, edit, guarded, request, version, write
+from .support import MAINTAIN, OK, begin, edit, guarded, request, version, write
 
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 RECORDS = "SELECT count(*) FROM ringfence.changes WHERE resource = 'note/1'"
@@ -91,14 +91,14 @@ def test_slow_agent_continues_if_no_one_waits(connect, superuser):
 
 
 @pytest.mark.matrix_except("READ COMMITTED")
-@pytest.mark.parametrize("compactor", [*LEVELS[:2], "agent", "retire_before"])
+@pytest.mark.parametrize("compactor", [*LEVELS[:2], "agent", "maintain"])
 def test_compaction_keeps_the_version(person, compactor):
     accumulate_records(person)
     seen = version(person)
     if compactor == "agent":
         write(person, request(seen))
-    elif compactor == "retire_before":
-        person.execute("SELECT ringfence.retire_before('cluster', 'default', 0);" + edit(1))
+    elif compactor == "maintain":
+        person.execute(MAINTAIN + edit(1))
     else:
         begin(person, compactor)
         person.execute(edit(1) + "COMMIT")

@@ -8,11 +8,10 @@ from contextlib import contextmanager
 import psycopg
 import pytest
 
-from guard.sql.grants import observe
 from guard.sql.support import value
 
 from .shop import SHOP, STALE, checked, direct_read, position
-from .support import CONCLUDE, OK, admit, grant_for, transaction, version
+from .support import OK, admit, grant_for, observe, transaction, version
 
 CELLS = """SELECT 'product/' || id, 'price', price FROM products
     UNION ALL SELECT 'product/' || id, 'quantity', quantity FROM products
@@ -174,16 +173,16 @@ class History:
         # The response was lost. Later changes must not turn the retry into a conflict.
         yield
         with without_waits(database) as retry:
-            assert admit(database, attempt)["verdict"] == "done"
+            assert admit(database, attempt).verdict["verdict"] == "done"
         assert retry["outcome"] in (OK, "busy")
 
     def send(self, database, attempt, script, caller):
         with without_waits(database) as result:
-            verdict = admit(database, attempt)
+            admitted = admit(database, attempt)
             yield
             database.execute(script)
             yield
-            value(database, CONCLUDE, attempt, verdict)
+            admitted.finish()
             yield
             before, after = cells(self.observer), cells(database)
 
@@ -191,7 +190,7 @@ class History:
             written = {key: after.get(key) for key in before | after if before.get(key) != after.get(key)}
             self.counts["lost"] += any(before.get(key) != caller.known.get(key) for key in written)
             caller.known |= written
-            caller.apply(verdict["position"])
+            caller.apply(admitted.verdict["position"])
         return result
 
     def run(self):

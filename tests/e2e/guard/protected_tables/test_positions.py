@@ -4,16 +4,17 @@ import pytest
 from psycopg import DatabaseError
 from psycopg.types.json import Jsonb
 
-from guard.sql.grants import observe
 from guard.sql.support import migrations, value
 
 from .shop import SHOP, STALE, UNREAD, checked, position
 from .support import (
+    MAINTAIN,
     OK,
     admit,
     begin,
     grant_for,
     guarded,
+    observe,
     transaction,
     version,
     write,
@@ -126,7 +127,7 @@ def test_write_without_a_position_can_only_create(agent):
 
 
 @pytest.mark.matrix
-def test_deferred_trigger_is_checked_at_the_commit(agent, person, seen):
+def test_deferred_trigger_is_checked(agent, person, seen):
     person.execute("""CREATE FUNCTION shelve() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN UPDATE stock SET shelf = 7 WHERE id = NEW.product; RETURN NULL; END';
         CREATE CONSTRAINT TRIGGER shelve AFTER INSERT ON offers INITIALLY DEFERRED
@@ -139,7 +140,7 @@ def test_deferred_trigger_is_checked_at_the_commit(agent, person, seen):
 def test_response_names_the_writer_and_never_advances(agent, person, seen):
     def response_to(*items, **fields):
         with agent.transaction(force_rollback=True):
-            return admit(agent, checked(*items, **fields))["position"]
+            return admit(agent, checked(*items, **fields)).verdict["position"]
 
     person.execute(EDIT)
     direct = f"product/1={position(agent)}"
@@ -164,11 +165,11 @@ def test_compaction_keeps_a_conflict_and_makes_none(agent, person, seen):
     person.execute(EDIT * 9 + SALE * 9)
     later = position(agent)
     with agent.transaction(force_rollback=True):
-        agent.execute("SELECT ringfence.compact_all()")
+        agent.execute(MAINTAIN)
         assert outcome(agent, EDIT, seen) == STALE
 
     begin(person, "READ COMMITTED", compacts=False)
-    person.execute(SALE + "SELECT ringfence.compact_all(); COMMIT")
+    person.execute(SALE + MAINTAIN + "COMMIT")
     assert value(agent, "SELECT count(*) FROM ringfence.changes WHERE resource = 'product/1'") == 2
     assert outcome(agent, EDIT, seen, disregards_independent=True) == STALE
     assert outcome(agent, EDIT, later) == STALE
@@ -215,7 +216,7 @@ def test_position_without_a_database_counts_for_each(agent, seen):
 @pytest.mark.matrix
 def test_create_gives_a_first_position_of_its_database(agent, seen):
     with agent.transaction(force_rollback=True):
-        assert admit(agent, checked(elsewhere(seen), WRITER))["position"].startswith(seen[:20])
+        assert admit(agent, checked(elsewhere(seen), WRITER)).verdict["position"].startswith(seen[:20])
     assert outcome(agent, CREATE, elsewhere(seen), WRITER) == OK
 
 

@@ -1,11 +1,14 @@
 """Within one epoch, a resource that still has the version of its direct read does not conflict."""
 
+import psycopg
 import pytest
+
+from guard.sql.support import value
 
 from .shop import SHOP, STALE, UNREAD, checked, direct_read, position
 from .support import OK, admit, guarded, transaction, version, write
 
-CHECK = "SELECT ringfence.check_so_far();"
+CHECK = "SELECT ringfence.checkpoint();"
 EDIT = "UPDATE products SET price = price + 1 WHERE id = 1;"
 SALE = "UPDATE products SET quantity = quantity - 1 WHERE id = 1;"
 SHELVE = "UPDATE stock SET shelf = shelf + 1 WHERE id = 1;"
@@ -135,7 +138,7 @@ def test_versions_do_not_count_as_direct_reads_but_must_be_valid(agent):
 @pytest.mark.matrix
 def test_response_of_a_write_has_no_version(agent, read):
     with agent.transaction(force_rollback=True):
-        assert ";" not in admit(agent, checked(read, resource="product/1"))["position"]
+        assert ";" not in admit(agent, checked(read, resource="product/1")).verdict["position"]
 
 
 def test_approval_keeps_the_version_of_its_request(agent, person, read):
@@ -206,13 +209,17 @@ def test_a_direct_read_must_name_each_table_that_can_have_rows_of_its_resource(a
         SELECT ringfence.protect('drafts', 'note/{id}')""")
 
     def tables(resource):
-        [(families,)] = agent.execute("SELECT ringfence.resource_tables(%s)", [resource])
+        [(families,)] = agent.execute("SELECT families FROM ringfence.begin_read(%s, true)", [resource])
         return [family["tables"] for family in families if "note" in family["pattern"]]
 
     usual = {"public.notes": ["notes"], "public.comments": ["comments", "latest", "threads"]}
     assert tables("note/3") == tables(None) == [usual]
     assert tables("note/2") == [usual | {"public.drafts": ["drafts"]}]
-    assert tables("other/1") == []
+
+    # A guard then repeats the call without a resource.
+    with pytest.raises(psycopg.DatabaseError, match="no protected table"):
+        tables("other/1")
+    assert value(agent, "SELECT ringfence.resource_tables('other/1')") == []
 
 
 @pytest.mark.matrix
@@ -237,7 +244,7 @@ def test_read_whose_response_names_its_resource_gets_no_version_of_a_later_chang
         return agent.execute("SELECT * FROM ringfence.finish_read('note/01', %s)", [started]).fetchone()
 
     [(seen, started)] = agent.execute("SELECT read_position, started FROM ringfence.begin_read(NULL, true)")
-    [(before,)] = agent.execute("SELECT ringfence.version('note/1')")
+    before = version(agent)
     assert finish(started) == (before, f"note/1={seen},note/1;{before}={seen}")
 
     person.execute("UPDATE comments SET body = 'new' WHERE note_id = 1")

@@ -7,7 +7,7 @@ import pytest
 from guard.sql.support import value
 
 from .shop import position
-from .support import CONCLUDE, OK, admit, edit, grant_for, guarded, request, version, write
+from .support import OK, admit, edit, grant_for, guarded, request, version, write
 
 TAGS = """
     CREATE TABLE tags (id integer PRIMARY KEY, note_id integer REFERENCES notes ON DELETE CASCADE,
@@ -95,14 +95,14 @@ def test_independent_and_unknown_columns_are_marked_and_ignored_ones_are_left_ou
 
     agent.execute("ALTER TABLE tags ADD color text")
     # The first write after a migration advances the versions.
-    write(agent, attempt(), "SELECT ringfence.notice_layouts()")
+    write(agent, attempt(), "SELECT")
     [change] = written(agent, attempt(), "UPDATE tags SET name = 'y', color = 'red' WHERE id = 1")["changes"]
     assert change["is_incomplete"]
 
 
 @pytest.mark.matrix
 def test_changes_that_are_checked_twice_are_listed_once(agent, attempt):
-    twice = "UPDATE tags SET name = name || 'x' WHERE id = 1; SELECT ringfence.check_changes();" * 2
+    twice = "UPDATE tags SET name = name || 'x' WHERE id = 1; SET CONSTRAINTS ALL IMMEDIATE;" * 2
     listed = written(agent, attempt(), twice)
     assert kinds(listed) == [("shop/tag/1", "edited")] and "change_count" not in listed
 
@@ -111,13 +111,13 @@ def test_changes_that_are_checked_twice_are_listed_once(agent, attempt):
 def test_each_commit_of_a_handler_adds_its_changes(agent, attempt):
     sent = attempt()
     agent.execute("BEGIN")
-    verdict = admit(agent, sent)
+    admitted = admit(agent, sent)
     agent.execute(edit(1))
-    state = value(agent, "SELECT ringfence.prepare_commit(%s)", sent)
+    state = admitted.commit()
     agent.execute("COMMIT AND CHAIN")
-    value(agent, "SELECT ringfence.continue_write(%s)", state)
+    admitted.resume(state)
     agent.execute(edit(2))
-    result = value(agent, CONCLUDE, sent, verdict)
+    result = admitted.finish()
     agent.execute("COMMIT")
 
     first, listed = state["result"]["written"], result["written"]
@@ -131,10 +131,9 @@ def test_each_commit_of_a_handler_adds_its_changes(agent, attempt):
 def test_route_with_its_own_version_lists_the_protected_rows(agent):
     sent = grant_for("report/1", "note/**").attempt()
     with agent.transaction():
-        admit(agent, sent)
+        admitted = admit(agent, sent)
         agent.execute(edit(3))
-        assert kinds(value(agent, "SELECT ringfence.settle_written(%s)", sent)) == [("note/3", "edited")]
-        value(agent, "SELECT ringfence.complete(%s, 200, '[]', '', 'succeeded', NULL, NULL)", sent)
+        assert kinds(admitted.finish(version=2)["written"]) == [("note/3", "edited")]
 
 
 @pytest.mark.matrix_except("handler1-*")

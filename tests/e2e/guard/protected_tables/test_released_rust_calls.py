@@ -1,14 +1,15 @@
-"""The Rust guard of 0.2.0 admits a write through `pass` or `judge_at_once`, which now lead to `judge`."""
+"""The guards of 0.2.0 admit a write through `pass`, `judge_at_once` or `enter`, which lead to every check."""
 
 import json
 
 import psycopg
 import pytest
 
-from guard.sql.grants import Grant, observe
+from guard.sql.grants import COMPLETE, Grant, observe
 from guard.sql.support import judge, value
 
-from .support import OK, edit, request, transaction, version
+from . import released
+from .support import OK, edit, grant_for, request, transaction, version
 
 # The fence, the locks and the scopes that the guard computes for a lease on `note/1`.
 ARGUMENTS = """'cluster', 'default', 'first', 'lse_1a', 1, 'planner', %s::jsonb->>'key', 'note/1',
@@ -47,3 +48,15 @@ def test_both_entry_points_lead_to_every_check(agent, ending):
     observe(agent, Grant("cluster", 2, {"note/**": "x"}))
     with agent.transaction():
         assert admit_at_once(agent, attempt()) == "stale_fence"
+
+
+def test_write_that_enters_with_its_own_version_column_is_covered(agent):
+    grant = grant_for("note/1", "note/3")
+    observe(agent, grant)
+    for note, outcome in [(1, OK), (2, "out_of_scope"), (3, OK)]:
+        attempt = grant.attempt(expected_versions=["7"])
+        with transaction(agent) as result:
+            released.Write(agent, attempt).begin()
+            agent.execute(edit(note))
+            value(agent, COMPLETE, attempt)
+        assert result["outcome"] == outcome

@@ -10,6 +10,7 @@ from docs.pages import blocks
 from guard.sql.support import value
 from harness import Postgres, wait_until
 
+from .shop import position
 from .support import OK, PROTECT, SCHEMA_0_1_5, TABLES, dsn_of, edit, owned_database, request, version, write
 
 pytestmark = pytest.mark.long
@@ -78,7 +79,8 @@ def test_subscriber_follows_a_migration_and_takes_over(cleanup, start):
     pair.publisher.execute(PROTECT + edit(1) * 20)
     seen = write(pair.publisher, request(version(pair.publisher)))["version"]
     # The subscriber has its own row in this table, and would halt if the refill were published.
-    pair.publisher.execute("DELETE FROM ringfence.last_recovery; SELECT ringfence.read_position()")
+    pair.publisher.execute("DELETE FROM ringfence.last_recovery")
+    position(pair.publisher)
     pair.catch_up()
 
     pair.subscriber.execute(PROTECT)

@@ -5,12 +5,13 @@ import pytest
 from guard.sql.support import value
 
 from .inventory import DELETE, HELD, MISMATCH, PRICE, STALE, Inventory, approved
+from .shop import position
 from .support import OK, admit, transaction
 
 FORBIDDEN = "action_not_permitted"
 CREATE = "INSERT INTO devices (name) VALUES ('new')"
 ADD_PART, REMOVE_PART = "INSERT INTO labels VALUES (1, 'c')", "DELETE FROM labels WHERE label = 'a'"
-CHECK = "; SELECT ringfence.check_so_far();"
+CHECK = "; SELECT ringfence.checkpoint();"
 # Each price is a commit of its own, as in autocommit mode.
 LOOP = CHECK.join(f"UPDATE devices SET cents = 9 WHERE id = {row}" for row in (1, 2, 3))
 with_and_without_summary = pytest.mark.parametrize("summary", [False, True], ids=["plain", "summary"])
@@ -187,9 +188,9 @@ def test_a_large_request_has_counts_and_still_binds_each_resource(inventory, age
 
 @pytest.mark.matrix
 def test_a_stale_write_reaches_no_approver(inventory, agent, person):
-    position = value(agent, "SELECT ringfence.read_position()")
+    seen = position(agent)
     person.execute("UPDATE devices SET cents = 5 WHERE id = 1")
-    attempt = bulk(inventory, hold("edit"), check_positions=True, positions=position)
+    attempt = bulk(inventory, hold("edit"), check_positions=True, positions=seen)
     assert inventory.run(attempt, PRICE)["outcome"] == STALE
 
 
@@ -300,13 +301,13 @@ def test_a_second_commit_does_not_reuse_the_approval_of_the_first(inventory, age
     attempt = bulk(inventory, hold("create"))
     statement = inventory.approve(attempt, CREATE)
     with transaction(agent) as result:
-        admit(agent, statement)
+        admitted = admit(agent, statement)
         agent.execute(CREATE)
-        earlier = value(agent, "SELECT ringfence.prepare_commit(%s)", statement)
+        earlier = admitted.commit()
         agent.execute("COMMIT AND CHAIN")
-        value(agent, "SELECT ringfence.continue_write(%s)", earlier)
+        admitted.resume(earlier)
         agent.execute(CREATE)
-        value(agent, "SELECT ringfence.prepare_commit(%s)", statement)
+        admitted.commit()
     assert result["outcome"] == HELD and value(agent, "SELECT count(*) FROM devices") == 4
 
 
@@ -338,18 +339,17 @@ def test_a_statement_that_admission_did_not_need_is_checked_when_a_row_does(inve
 
 
 def test_an_external_effect_is_judged_before_it_begins(inventory, agent):
-    def admission(attempt):
-        with transaction(agent) as result:
-            admit(agent, attempt)
-            agent.execute(PRICE)
-            assert value(agent, "SELECT ringfence.finish(%s, 200)", attempt)
-        return result
-
     attempt = bulk(inventory, hold("edit"), resource="device/1", action="refund", deadline_ms=9000)
-    with agent.transaction(force_rollback=True):
-        result = value(agent, "SELECT ringfence.judge(%s)", attempt)
+    with transaction(agent) as result:
+        admit(agent, attempt)
     assert (result["error"], result["summary"]["title"]) == (HELD, "Refund: edit device/1")
-    assert admission(approved(attempt, result))["outcome"] == OK
+
+    admitted = admit(agent, approved(attempt, result))
+    with transaction(agent) as result:
+        admitted.resume()
+        agent.execute(PRICE)
+        admitted.finish()
+    assert result["outcome"] == OK
 
 
 @pytest.mark.matrix

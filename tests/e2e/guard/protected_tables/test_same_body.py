@@ -92,8 +92,8 @@ def test_write_that_only_updates_its_own_row_is_checked(agent, person):
 def test_early_check_stops_the_handler(agent, person, old):
     person.execute(RETITLE)
     with guarded(agent, resent(agent, old)) as result:
-        agent.execute(CLOSE + "SELECT ringfence.check_so_far()")
-        agent.execute(SAVE + "SELECT ringfence.check_so_far()")
+        agent.execute(CLOSE + "SELECT ringfence.checkpoint()")
+        agent.execute(SAVE + "SELECT ringfence.checkpoint()")
         pytest.fail("the handler was not stopped")
     assert result["same_body"]
 

@@ -6,11 +6,23 @@ import psycopg
 import pytest
 
 from guard.python_sdk.support import temporary_database
-from guard.sql.grants import by_enter
+from guard.sql.grants import by_api, by_enter
 from guard.sql.proxies import pgbouncer
-from guard.sql.support import judge, migrations, value
+from guard.sql.support import migrations, value
 
-from .support import OK, PROTECT, TABLES, edit, grant_for, owned_database, request, version, write
+from .support import (
+    MAINTAIN,
+    OK,
+    PROTECT,
+    TABLES,
+    admission,
+    edit,
+    grant_for,
+    owned_database,
+    request,
+    version,
+    write,
+)
 
 PARTITIONS = """
     CREATE TABLE events (note_id integer, day integer) PARTITION BY LIST (day);
@@ -185,7 +197,7 @@ def test_open_session_and_earlier_record_survive_the_upgrade(postgres):
         assert by_enter(database, grant, key="earlier") and not by_enter(database, grant, key="earlier")
 
         postgres.sql(dsn, migrations().removeprefix(released) + PROTECT)
-        assert judge(database, grant.attempt(key="earlier", account="alice")) == "done"
-        assert by_enter(database, grant)
+        assert admission(database, grant.attempt(key="earlier", account="alice")) == "done"
+        assert by_api(database, grant)
         assert write(database, request(version(database), "note/1", "note/2"), edit(2) * 20)["outcome"] == OK
-        database.execute("SELECT ringfence.retire_before('cluster', 'default', 0)")
+        database.execute(MAINTAIN)

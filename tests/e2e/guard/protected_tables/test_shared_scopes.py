@@ -4,12 +4,10 @@ import psycopg
 import pytest
 
 from guard.sql.grants import Grant
-from guard.sql.support import value
 
 from .common_write import ITEMS, UPDATE, send
 from .shop import SHOP, STALE, checked, direct_read, position
 from .support import (
-    CONCLUDE,
     OK,
     admit,
     edit,
@@ -99,7 +97,7 @@ def test_change_during_the_handler_conflicts(agent, person, seen, checks_early):
         agent.execute(edit(1))
         person.execute(PRICE)
         if checks_early:
-            agent.execute("SELECT ringfence.check_so_far()")
+            agent.execute("SELECT ringfence.checkpoint()")
             pytest.fail("the handler was not stopped")
     assert (result["outcome"], result["resources"]) == (STALE, ["product/1"])
 
@@ -130,15 +128,15 @@ def test_write_yields_to_an_uncommitted_change(agent, person, seen):
 def test_rows_stay_locked_until_the_commit_but_not_against_other_readers(agent, person, seen, is_protected):
     attempt = note_write(seen, compare=is_protected, check_positions=is_protected)
     with agent.transaction():
-        verdict = admit(agent, attempt)
+        admitted = admit(agent, attempt)
         if is_protected:
-            value(agent, CONCLUDE, attempt, verdict)
+            admitted.finish()
         for table in ("products", "stock"):
             person.execute(f"SELECT FROM {table} WHERE id = 1 FOR SHARE NOWAIT")
             with pytest.raises(psycopg.errors.LockNotAvailable):
                 person.execute(f"SELECT FROM {table} WHERE id = 1 FOR NO KEY UPDATE NOWAIT")
         if not is_protected:
-            value(agent, CONCLUDE, attempt, verdict)
+            admitted.finish()
     person.execute(PRICE)
 
 

@@ -6,6 +6,7 @@ import pytest
 from guard.sql.support import value
 
 from .inventory import HELD, PRICE, STALE, Inventory, approved, counts
+from .shop import position
 from .support import OK
 from .test_row_rules import CHECK, FORBIDDEN, bulk, hold, with_and_without_summary
 
@@ -44,7 +45,7 @@ def inventory(agent):
 
 
 def positions(agent):
-    return {"check_positions": True, "positions": value(agent, "SELECT ringfence.read_position()")}
+    return {"check_positions": True, "positions": position(agent)}
 
 
 @pytest.mark.matrix

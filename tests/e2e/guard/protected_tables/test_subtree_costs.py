@@ -1,8 +1,9 @@
 """A write under a lease on a subtree does not read the older marks in it, or the newer ones beside it."""
 
 import pytest
+from psycopg.types.json import Jsonb
 
-from guard.sql.grants import Grant, announce, by_enter
+from guard.sql.grants import Grant, by_api
 from guard.sql.support import value
 
 ROWS_READ = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
@@ -10,6 +11,12 @@ ROWS_READ = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
 MARKS = """INSERT INTO ringfence.marks (cluster, tenant, scope, exclusive)
     SELECT 'cluster', 'default', %s || number, %s FROM generate_series(1, %s) AS number
     ON CONFLICT DO NOTHING"""
+
+
+def announce(database, grant):
+    database.execute(
+        "SELECT ringfence.store_events(%s, 'default', %s)", [grant.cluster, Jsonb([grant.claims])]
+    )
 
 
 @pytest.mark.matrix
@@ -26,10 +33,10 @@ def test_rows_read_do_not_grow_with_the_marks(agent, scope, mode, prefix, fence)
     announce(agent, grant)
     for size in (300, 3_000):
         agent.execute(MARKS, [prefix, fence, size])
-        assert by_enter(agent, grant)
+        assert by_api(agent, grant)
         with agent.transaction():
             before = value(agent, ROWS_READ)
-            assert by_enter(agent, grant)
+            assert by_api(agent, grant)
             rows.append(value(agent, ROWS_READ) - before)
     assert rows[1] < rows[0] + 10
 
@@ -42,7 +49,7 @@ def test_one_newer_mark_is_found_among_many(agent, has_written):
     agent.execute(MARKS, ["shop/b/", 6, 300])
     announce(agent, Grant("other", 7, {"shop/a/z": "x"}))
     if has_written:
-        assert by_enter(agent, grant)
+        assert by_api(agent, grant)
 
     announce(agent, Grant("cluster", 7, {"shop/a/z": "s"}))
-    assert not by_enter(agent, grant)
+    assert not by_api(agent, grant)

@@ -10,7 +10,7 @@ import pytest
 from guard.sql.support import value
 
 from .inventory import DELETE, HELD, PRICE, Inventory, approved, counts
-from .support import OK
+from .support import OK, grant_for, observe
 
 
 @pytest.fixture
@@ -71,6 +71,9 @@ def test_a_cascade_into_an_unprotected_table_is_named(inventory):
     inventory.database.execute("""SELECT ringfence.unprotect('ports');
         CREATE TABLE logs (device integer REFERENCES devices ON DELETE SET NULL) PARTITION BY LIST (device);
         CREATE TABLE all_logs PARTITION OF logs DEFAULT; INSERT INTO logs VALUES (1)""")
+    assert inventory.run(inventory.attempt("device/**"), DELETE)["outcome"] == "action_not_permitted"
+
+    inventory.database.execute("SELECT ringfence.exclude('logs'), ringfence.exclude('ports')")
     summary = inventory.summary(DELETE)
     assert summary["title"] == "Delete device core-1, and possibly rows in 2 unprotected tables"
     assert summary["unprotected_tables"] == ["public.logs", "public.ports"]
@@ -86,6 +89,7 @@ def test_a_cascade_into_an_unprotected_table_is_named(inventory):
     ],
 )
 def test_only_a_table_that_may_change_is_named(inventory, handler, tables):
+    inventory.database.execute("SELECT ringfence.exclude('audit')")
     assert inventory.summary(f"{PRICE}; {handler}").get("unprotected_tables") == tables
 
 
@@ -151,7 +155,8 @@ def test_partitions_count_as_their_table(inventory):
         SELECT ringfence.protect('events', 'device/{device}', show => '{label}');
         CREATE TABLE second_events (label text, kind integer, device integer);
         ALTER TABLE events ATTACH PARTITION second_events FOR VALUES IN (2);
-        INSERT INTO events VALUES (1, 1, 'a'), (1, 2, 'b'); SELECT ringfence.notice_layouts()""")
+        INSERT INTO events VALUES (1, 1, 'a'), (1, 2, 'b')""")
+    observe(inventory.database, grant_for("device/**", "port/**", "note/**"))
     summary = inventory.summary("UPDATE events SET label = label || '!'")
     assert counts(summary) == {"events": (0, 2, 0)} and "unprotected_tables" not in summary
     assert [row["columns"] for row in summary["rows"]] == [

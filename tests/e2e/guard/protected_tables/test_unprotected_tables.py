@@ -18,9 +18,7 @@ UPDATE = "UPDATE stock SET n = n + 1"
 @pytest.fixture
 def run(agent):
     agent.execute(TABLES)
-    return lambda handler, **fields: write(
-        agent, request(version(agent), check_tables=True) | fields, handler
-    )
+    return lambda handler, **fields: write(agent, request(version(agent)) | fields, handler)
 
 
 def test_an_update_or_a_deletion_is_rejected_until_the_owner_excludes_its_table(run, agent):
@@ -86,15 +84,15 @@ def test_a_protected_table_or_a_schema_cannot_be_replaced_either(run, agent):
 @pytest.mark.matrix
 def test_a_table_cannot_be_dropped_after_the_handlers_commit(run, agent):
     agent.execute("CREATE TABLE prices ()")
-    attempt = request(version(agent), check_tables=True)
+    attempt = request(version(agent))
     with agent.transaction():
-        admit(agent, attempt)
+        admitted = admit(agent, attempt)
         agent.execute(edit(1))
-        earlier = value(agent, "SELECT ringfence.prepare_commit(%s)", attempt)
+        earlier = admitted.commit()
     with transaction(agent) as result:
-        value(agent, "SELECT ringfence.continue_write(%s)", earlier)
+        admitted.resume(earlier)
         agent.execute("DROP TABLE prices")
-        value(agent, "SELECT ringfence.settle(%s)", attempt)
+        admitted.finish()
     assert result["outcome"] == "action_not_permitted"
 
 
@@ -119,12 +117,12 @@ def test_other_work_on_such_tables_finishes(run, agent):
         agent.execute(f"{RELOAD}; {UPDATE}")
         assert run("INSERT INTO stock VALUES (3, 3)")["outcome"] == OK
     # A route with its own version column.
-    assert run(UPDATE, check_tables=None)["outcome"] == OK
+    assert run(UPDATE, compare=False)["outcome"] == OK
 
 
 def test_the_handler_stops_at_its_commit(run, agent):
-    with guarded(agent, request(version(agent), check_tables=True)) as result:
-        agent.execute(f"{UPDATE}; SELECT ringfence.check_so_far()")
+    with guarded(agent, request(version(agent))) as result:
+        agent.execute(f"{UPDATE}; SELECT ringfence.checkpoint()")
         pytest.fail("the handler went on")
     assert result["outcome"] == "action_not_permitted"
 
@@ -154,8 +152,8 @@ def test_protect_schema_excludes_the_tables_that_it_leaves_out(run, agent):
 def test_without_counters_such_a_write_fails_with_the_remedy(run, superuser):
     superuser.execute("SET track_counts = off")
     with pytest.raises(psycopg.DatabaseError, match="turn track_counts on"):
-        write(superuser, request(version(superuser), check_tables=True), UPDATE)
-    assert write(superuser, request(version(superuser), check_tables=True))["outcome"] == OK
+        write(superuser, request(version(superuser)), UPDATE)
+    assert write(superuser, request(version(superuser)))["outcome"] == OK
 
 
 UNDONE = f"SAVEPOINT s; {UPDATE}; ROLLBACK TO s; INSERT INTO stock VALUES (2, 2);"
@@ -166,13 +164,13 @@ def test_an_insertion_beside_an_undone_update_finishes(run, agent):
         assert run(UNDONE + kept)["outcome"] == "action_not_permitted", kept
     # A commit of autovacuum can make a try `busy`.
     assert any(
-        run(UNDONE + "SELECT ringfence.check_so_far(); ANALYZE stock")["outcome"] == OK for _ in range(5)
+        run(UNDONE + "SELECT ringfence.checkpoint(); ANALYZE stock")["outcome"] == OK for _ in range(5)
     )
 
 
 @pytest.mark.matrix
 def test_an_undone_update_does_not_hide_that_of_a_row_from_during_the_handler(run, agent, person):
-    with guarded(agent, request(version(agent), check_tables=True)) as result:
+    with guarded(agent, request(version(agent))) as result:
         agent.execute(UNDONE)
         person.execute("INSERT INTO stock VALUES (3, 3)")
         agent.execute("UPDATE stock SET n = 0 WHERE id = 3")
@@ -190,7 +188,7 @@ def test_a_lock_on_an_older_row_does_not_hide_the_change_of_a_new_one(
     if is_open_before:
         person.execute(insertion)
         agent.execute("SELECT txid_current()")
-    with guarded(agent, request(version(agent), check_tables=True)) as result:
+    with guarded(agent, request(version(agent))) as result:
         person.execute("COMMIT" if is_open_before else f"{insertion}; COMMIT")
         agent.execute(handler)
     assert result["outcome"] == "busy" and "ringfence.exclude('public.stock')" in result["detail"]
@@ -200,11 +198,11 @@ def test_a_lock_on_an_older_row_does_not_hide_the_change_of_a_new_one(
 def test_a_plain_update_is_rejected_without_a_scan(run, agent):
     scans = "SELECT pg_stat_get_xact_numscans('stock'::regclass)"
     with agent.transaction(force_rollback=True):
-        admit(agent, request(version(agent), check_tables=True))
+        admit(agent, request(version(agent)))
         agent.execute(UPDATE)
         before = value(agent, scans)
         with pytest.raises(psycopg.DatabaseError, match="not protected"), agent.transaction():
-            agent.execute("SELECT ringfence.check_so_far()")
+            agent.execute("SELECT ringfence.checkpoint()")
         assert value(agent, scans) == before
 
 

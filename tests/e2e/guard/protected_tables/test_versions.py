@@ -1,19 +1,22 @@
 """Every change advances a version, and the guard compares it."""
 
 import pytest
+from psycopg.types.json import Jsonb
 
-from guard.sql.grants import Grant, observe
-from guard.sql.support import judge, migrations, value
+from guard.sql.grants import Grant
+from guard.sql.support import migrations, value
 
+from .calls import call
 from .support import (
-    CONCLUDE,
     OK,
     PROTECT,
     TABLES,
+    admission,
     admit,
     edit,
     grant_for,
     guarded,
+    observe,
     request,
     rows,
     transaction,
@@ -70,21 +73,18 @@ def test_write_advances_by_one_and_replays_its_version(agent):
     seen = version(agent)
     attempt = request(seen)
     assert write(agent, attempt, edit(1) + edit(11, "comments"))["version"] == version(agent) == seen + 1
-    headers = admit(agent, attempt)["headers"]
+    headers = admit(agent, attempt).verdict["headers"]
     assert dict(headers) == {"link": "a", "etag": f'"{seen + 1}"', "ringfence-version": str(seen + 1)}
 
 
 @pytest.mark.matrix
 def test_replay_of_a_create_names_the_new_resource(agent):
-    attempt, conclude = (
-        request(None, "notes"),
-        CONCLUDE.replace('"link", "a"', '"Ringfence-Resource", "notes"'),
-    )
+    attempt, own = request(None, "notes"), Jsonb([["ETag", "own"], ["Ringfence-Resource", "notes"]])
     with agent.transaction():
-        verdict = admit(agent, attempt)
+        admitted = admit(agent, attempt)
         agent.execute("INSERT INTO notes VALUES (9)")
-        assert value(agent, conclude, attempt, verdict)["created"] == "note/9"
-    headers = admit(agent, attempt)["headers"]
+        assert admitted.finish(headers=own)["created"] == "note/9"
+    headers = admit(agent, attempt).verdict["headers"]
     assert [text for name, text in headers if name.lower() == "ringfence-resource"] == ["note/9"]
 
 
@@ -107,24 +107,33 @@ def test_versions_settle_the_conflicts_of_optimistic_holders_of_a_collection(age
     assert write(agent, request(seen + 2, grant=newer))["outcome"] == "stale_fence"
 
 
-@pytest.mark.matrix_except("None")
-@pytest.mark.parametrize("admission", [None, admit, judge])
-def test_rolled_back_write_blocks_only_its_key_until_it_is_resolved(agent, admission):
-    attempt, successor = request(version(agent)), Grant("cluster", 2, {"note/1": "x"})
-    record = "SELECT ringfence.record_unknown(%s)"
+def rolled_back(agent, attempt):
+    with agent.transaction(force_rollback=True):
+        return admit(agent, attempt)
+
+
+@pytest.mark.matrix_except("transaction")
+@pytest.mark.parametrize("undone", ["transaction", "savepoint", "savepoint with a record"])
+def test_rolled_back_write_blocks_only_its_key_until_it_is_resolved(agent, undone):
+    """A write with a business key has its record from the admission on."""
+    plain, successor = request(version(agent)), Grant("cluster", 2, {"note/1": "x"})
+    attempt = plain | {"business_key": "order-1"} if "record" in undone else plain
     with agent.transaction():
-        if admission:
-            admission(agent, attempt)
-        else:
+        if undone == "transaction":
+            admitted = rolled_back(agent, attempt)
             observe(agent, successor)
-        assert value(agent, record, attempt)
+        else:
+            admitted = admit(agent, attempt)
+        assert admitted.fail("unexplained", claims=attempt["grant"])["is_recorded"]
 
     retry = attempt | {"grant": successor.claims}
-    assert judge(agent, retry) == "outcome_unknown"
-    assert write(agent, retry | {"key": "other"}, "SELECT")["outcome"] == OK
-    assert value(agent, "SELECT ringfence.free(%s)", attempt)
+    assert admission(agent, retry) == "outcome_unknown"
+    assert write(agent, plain | {"grant": successor.claims, "key": "other"}, "SELECT")["outcome"] == OK
+
+    operation = {"cluster": "cluster", "tenant": "default", "principal": "planner", "key": attempt["key"]}
+    assert call(agent, "resolve_operation", **operation, state="freed") is None
     assert write(agent, retry)["outcome"] == OK
-    assert not value(agent, record, attempt) and judge(agent, retry) == "done"
+    assert not admitted.fail("unexplained")["is_recorded"] and admission(agent, retry) == "done"
 
 
 @pytest.mark.matrix
@@ -133,12 +142,11 @@ def test_rolled_back_write_neither_blocks_a_row_nor_hides_an_effect_on_it(agent,
     def change_first_note():
         return write(agent, request(version(agent, resource), resource, "note/**"))["outcome"]
 
-    assert value(agent, "SELECT ringfence.record_unknown(%s)", request(version(agent)))
+    assert rolled_back(agent, request(version(agent))).fail("unexplained")["is_recorded"]
     assert change_first_note() == OK
 
-    effect = request(version(agent), deadline_ms=60_000)
-    admit(agent, effect)
-    assert value(agent, "SELECT ringfence.finish(%s, NULL, of_state => 'unknown')", effect)
+    effect = admit(agent, request(version(agent), deadline_ms=60_000))
+    assert effect.fail("unknown")["is_recorded"]
     assert change_first_note() == "outcome_unknown"
 
 
@@ -185,8 +193,8 @@ def test_agents_that_change_different_rows_take_turns(agent, connect):
     observe(agent, grant)
     other.execute("SET lock_timeout = 10")
     with agent.transaction(force_rollback=True), transaction(other) as result:
-        judge(agent, request(seen))
-        judge(other, request(seen))
+        admit(agent, request(seen))
+        admit(other, request(seen))
     assert result["outcome"] == "busy"
 
 
@@ -214,12 +222,12 @@ def test_reseed_skips_the_lost_versions(agent):
 def test_external_effect_compares_across_its_transactions(agent, person, change, handler, outcome, step):
     seen = version(agent)
     attempt = request(seen, deadline_ms=60_000)
-    verdict = admit(agent, attempt)
+    admitted = admit(agent, attempt)
     person.execute(change)
     with transaction(agent) as result:
-        value(agent, "SELECT ringfence.resume(%s, %s)", attempt, verdict)
+        admitted.resume()
         agent.execute(handler)
-        result |= value(agent, CONCLUDE, attempt, verdict)
+        result |= admitted.finish()
     assert (result["outcome"], result["version"]) == (outcome, seen + step)
 
 
@@ -243,4 +251,4 @@ def test_a_stored_compensation_is_replayed_after_the_upgrade(empty):
     assert write(empty, compensation)["outcome"] == OK
 
     empty.execute(migrations("002[5-9]*"))
-    assert value(empty, "SELECT ringfence.judge(%s)", compensation)["outcome"] == "replayed"
+    assert admit(empty, compensation).verdict["outcome"] == "replayed"
