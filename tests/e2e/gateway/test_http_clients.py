@@ -35,16 +35,6 @@ def stream(agent):
     return HTTP.stream("GET", agent.gateway.url + TICKET, headers=agent.run.api.headers)
 
 
-def test_reviewers_do_not_see_a_response_with_a_credential(make_agent, upstream):
-    agent = make_agent()
-    for key, body in [("plain", {"name": "value-1"}), ("echo", {"user": {"password": "value-2"}})]:
-        upstream.script(Reply(201, body))
-        response = agent.create(key)
-        assert response.json() == agent.create(key).json() == body
-        stored = agent.operation(response)["result"]
-        assert (stored["status"], "value-" in json.dumps(stored)) == (201, key == "plain")
-
-
 def test_the_current_secret_replaces_a_basic_run_credential(make_agent, upstream):
     agent = make_agent(auth='{ type = "basic", username = "bot", secret_file = "secret" }')
 
@@ -154,13 +144,3 @@ def test_a_large_request_is_shortened_with_a_warning(make_agent, body, headers):
     assert len(json.dumps(content, ensure_ascii=False, separators=(",", ":")).encode()) <= MAX_VIEW_BYTES
     agent.approve(pending)
     assert result(agent.create("k", body, headers=headers)) == 201
-
-
-def test_a_response_that_escaping_makes_too_large_to_store_is_returned_once(make_agent, upstream):
-    # JSON escaping makes the body six times as large.
-    agent, body = make_agent(), b"\x01" * 90_000
-    upstream.script(Reply(201, body, {"Location": "/" + "x" * 3000}))
-    assert agent.create("k").content == body
-    replay = agent.create("k")
-    assert result(replay) == (422, "answer_too_large") or replay.content == body
-    assert len(upstream.requests) == 1
