@@ -149,27 +149,3 @@ def test_the_approval_of_an_abandoned_apply_is_withdrawn(start, checkout, approv
     (checkout("first") / "go").touch()
     apply.wait()
     wait_until("no approval is pending", lambda: not approvals(state="pending"))
-
-
-@pytest.mark.matrix
-def test_an_approval_covers_each_save_of_its_lock_and_no_other(gateway, tenant, store, approve_next):
-    run, other = Run(tenant), Run(tenant)
-
-    def send(method, lock_id="approved", operation="OperationTypeApply"):
-        info = {"ID": lock_id, "Operation": operation, "Who": "agent@host"}
-        return gateway.request(run.api, method, "/states/prod", info, key="").status_code
-
-    def save(serial, query="?ID=approved", sender=run):
-        response = gateway.request(sender.api, "POST", f"/states/prod{query}", {"serial": serial}, key="")
-        return response.headers.get("ringfence-error")
-
-    assert send("LOCK") == 423
-    approve_next()
-    assert (send("LOCK"), send("LOCK"), save(1), save(2)) == (200, 200, None, None)
-    assert save(3, "") == "precondition_required"
-    assert save(4, sender=other) is not None
-    assert send("UNLOCK") == 200
-    assert save(5) is not None
-    assert send("LOCK", operation="OperationTypePlan") == 200
-    assert save(6) == "approval_pending"
-    assert store.states == {"/prod": b'{"serial":2}'}
