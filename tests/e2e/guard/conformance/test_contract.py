@@ -1,13 +1,15 @@
 """A guard names its resources, commands and routes, as jobs and `gateway init` expect."""
 
+import hashlib
 import re
 import uuid
 
 import pytest
 
-from guard.sql.support import CREATE, error_of, set_rules
+from guard.sql.support import CREATE, claims_of, error_of, set_rules
 from harness.api import HTTP
 
+from .database import query
 from .services import services
 
 pytestmark = services()
@@ -84,6 +86,17 @@ def test_an_unusual_spelling_of_a_key_is_rejected(cluster, service):
     key = f"0{uuid.uuid4().int % 10**9}"
     grant = {"Ringfence-Grant": cluster.run().acquire(f"note/{key}")["grant"]}
     assert error_of(put(f"{service.url}/v1/notes/{key}", grant | CREATE)) == (400, "invalid_resource")
+
+
+def test_every_guard_gives_the_provider_the_same_stable_key(cluster, service, url, resource):
+    grant, key = cluster.run().acquire(resource)["grant"], str(uuid.uuid4())
+    headers = {"Ringfence-Grant": grant, "Idempotency-Key": key}
+    HTTP.post(f"{url}/charges", headers=headers, json={"reference": key}).raise_for_status()
+
+    parts = [*(claims_of(grant)[name] for name in ("iss", "tenant", "principal")), key]
+    message = b"".join(len(part).to_bytes(8, "big") + part.encode() for part in parts)
+    expected = hashlib.sha256(b"ringfence/stable-key/1\n" + message).hexdigest()[:32]
+    assert query(service.dsn, "SELECT key FROM charges WHERE reference = %s", key) == [expected]
 
 
 def test_discovery_describes_each_route(service):

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.parametrize("service", [ROUTER], indirect=True)
 NOT_APPLICABLE = {
     "test_an_unusual_spelling_of_a_key_is_rejected": "The database names the rows of a protected route.",
     "test_external_effect_is_found": "A `Tx` cannot claim an external effect.",
+    "test_every_guard_gives_the_provider_the_same_stable_key": "A `Tx` cannot claim an external effect.",
     "test_writes_and_version_errors_name_the_resource": "The routes take positions, and require no version.",
     "test_discovery_describes_each_route": "It expects a versioned route and an external effect.",
     "test_response_is_returned_only_within_the_grant": "The response also has a position and a resource.",

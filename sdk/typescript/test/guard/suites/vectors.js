@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { canonicalJson, fingerprint } from "../../../dist/common/fingerprint.js";
-import { stableKey } from "../../../dist/guard/write/claim.js";
 import { CODES } from "../../../dist/guard/common/codes.js";
 import { ENDINGS, PUBLIC_ENDINGS } from "../../../dist/guard/common/credentials.js";
 import { parseJson } from "../../../dist/guard/route/json.js";
@@ -16,15 +15,6 @@ const read = (path) => readFileSync(new URL(`../../../../../${path}`, import.met
 const load = (name) => JSON.parse(read(`sdk/vectors/${name}.json`));
 
 export default function vectors() {
-  test("a stable key equals the one that the Rust guard sent for the same request", () => {
-    const grant = {
-      iss: "cls_01MAS2BA668S4HVMTCBACKMMVJ",
-      tenant: "default",
-      principal: "orchestrator:orchestrator",
-    };
-    assert.equal(stableKey(grant, "pay-1"), "a10a4c01a510cc63c72e8af9fc739176");
-  });
-
   test("fingerprints match the shared vectors", () => {
     for (const vector of load("fingerprints").cases) {
       const compute = () => fingerprint({ ...vector, command: parseJson(Buffer.from(vector.command_json)) });

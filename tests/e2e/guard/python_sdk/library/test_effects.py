@@ -9,10 +9,8 @@ import pytest
 import ringfence
 from ringfence.guard import ExternalEffect, Guard, Rejection, Response, Route
 
-from guard.conformance.services import Service
 from guard.sql.support import CREATE
 from harness import wait_until
-from harness.api import HTTP
 
 from ..support import CURRENT
 from .support import create, grant_for, outcome, request_for
@@ -197,22 +195,6 @@ def test_no_effect_can_be_declared_only_after_the_deadline(guard, db, send, name
     db.execute("UPDATE ringfence.operations SET deadline_unix_ms = 1 WHERE resource = %s", [effect.resource])
     guard.resolve(*unknown(guard, name), None, evidence="no charge")
     assert outcome(guard.execute(db, PAY, request_for(name, {}), pay)) == "created"
-
-
-def test_stable_key_is_that_of_the_rust_guard(cluster, dsn, run, name, tmp_path, cleanup):
-    service, grant = Service("rust/axum", tmp_path, dsn, cluster.urls), run.acquire(f"note/{name}")["grant"]
-    service.start()
-    cleanup.callback(service.process.kill)
-    headers = {"Ringfence-Grant": grant, "Idempotency-Key": name}
-    HTTP.post(
-        f"{service.url}/v1/notes/{name}/charges", headers=headers, json={"reference": "a"}
-    ).raise_for_status()
-    with ringfence.Client(cluster.urls, cluster.role("target").token) as client, psycopg.connect(dsn) as db:
-        db.execute("DELETE FROM ringfence.operations")
-        db.commit()
-        with Guard(dsn, client) as guard:
-            response = guard.execute(db, replace(PAY, resource="note/{id}"), request_for(name, headers), pay)
-        assert db.execute("SELECT key FROM charges").fetchall() == [(json.loads(response.body),)]
 
 
 @pytest.mark.matrix
