@@ -13,7 +13,7 @@ from .servers import combined, filesystem
 class Profile:
     """`ringfence up --gateway`, and the host's entries for it."""
 
-    def __init__(self, binaries, cleanup, tmp_path, config):
+    def __init__(self, binaries, tmp_path, cleanup, config):
         (file := tmp_path / "gateway.toml").write_text(config)
         cluster = cleanup.enter_context(closing(LocalCluster(tmp_path, binaries, "--gateway", str(file))))
         wait_until("the gateway listens", lambda: "listening" in cluster.process.stdout)
@@ -29,8 +29,8 @@ class Profile:
 
 
 @pytest.fixture
-def start(binaries, cleanup, tmp_path):
-    return lambda *drafts: Profile(binaries, cleanup, tmp_path, combined(*drafts))
+def start(binaries, tmp_path, cleanup):
+    return lambda *drafts: Profile(binaries, tmp_path, cleanup, combined(*drafts))
 
 
 @pytest.fixture
