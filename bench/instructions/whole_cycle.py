@@ -1,80 +1,32 @@
 """Count the instructions and allocations of whole lease cycles, on three nodes under callgrind.
 
 The counts include HTTP, Raft, the log and the journal. Batching makes them vary by a few percent.
+The program is that in RINGFENCE_BIN_DIR.
 """
 
 import argparse
 import os
 import re
-import socket
 import subprocess
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import httpx
 
+from harness import Binaries, Cluster
+
 CLIENTS = 64
 CYCLES_PER_CLIENT = 20
 TIMEOUT_S = 300
-OPERATOR = "operator-token-of-the-instruction-benchmark"
-CONFIG = """
-node = {{ id = {node}, data_dir = "node-{node}" }}
-api.listen = "127.0.0.1:{api}"
-peer.listen = "127.0.0.1:{peer}"
-cluster.initial = {initial}
-raft = {{ heartbeat_ms = 1000, election_ms = 4000, compare_every_ms = 0 }}
-auth.operator_token_file = "operator.token"
-signing.key_files = ["signing.pem"]
-audit.key_file = "audit.key"
-"""
+CONFIG = {"raft.heartbeat_ms": 1000, "raft.election_ms": 4000, "raft.compare_every_ms": 0}
+CALLGRIND = ["valgrind", "-q", "--tool=callgrind", "--compress-strings=no"]
 # The functions through which Rust allocates. Those of mimalloc change with its releases.
 ALLOCATION = re.compile(r"^cfn=__rustc::__rust_(?:alloc|alloc_zeroed|realloc)\ncalls=(\d+)", re.MULTILINE)
 INSTRUCTIONS = re.compile(r"^totals: (\d+)", re.MULTILINE)
-
-
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as sockets:
-        return [
-            sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
-            for _ in range(count)
-        ]
-
-
-def start_nodes(program: Path, directory: Path, stack: ExitStack) -> dict[str, int]:
-    """Return the process ID of each node, by its URL."""
-    (directory / "operator.token").write_text(OPERATOR)
-    for group, file in (("cluster", "signing.pem"), ("audit", "audit.key")):
-        subprocess.run([program, group, "keygen", file], cwd=directory, check=True, capture_output=True)
-    ports = free_ports(6)
-    initial = [f"{node}=127.0.0.1:{peer}" for node, peer in enumerate(ports[3:], 1)]
-    nodes = {}
-    for node, (api, peer) in enumerate(zip(ports[:3], ports[3:], strict=True), 1):
-        (directory / f"{node}.toml").write_text(CONFIG.format(node=node, api=api, peer=peer, initial=initial))
-        callgrind = [
-            "valgrind",
-            "-q",
-            "--tool=callgrind",
-            "--compress-strings=no",
-            f"--callgrind-out-file={node}.out",
-        ]
-        command = [
-            *callgrind,
-            str(program),
-            "serve",
-            "--config",
-            f"{node}.toml",
-            *(["--bootstrap"] if node == 1 else []),
-        ]
-        process = stack.enter_context(
-            subprocess.Popen(command, cwd=directory, env=os.environ | {"RINGFENCE_LOG": "error"})
-        )
-        stack.callback(process.kill)
-        nodes[f"http://127.0.0.1:{api}"] = process.pid
-    return nodes
 
 
 def connect(url: str, token: str) -> httpx.Client:
@@ -90,16 +42,6 @@ def create(client: httpx.Client, path: str, body: object) -> Any:
     )
 
 
-def wait_until_ready(client: httpx.Client) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while time.monotonic() < deadline:
-        with suppress(httpx.TransportError):
-            if client.get("/readyz").is_success:
-                return
-        time.sleep(0.2)
-    raise TimeoutError(f"{client.base_url} did not become ready")
-
-
 def run_cycles(clients: list[httpx.Client], cycles: int) -> None:
     def work(number: int) -> None:
         entry = {"scope": f"bench/own-{number}", "mode": "exclusive", "actions": ["write"]}
@@ -113,34 +55,31 @@ def run_cycles(clients: list[httpx.Client], cycles: int) -> None:
     time.sleep(1)
 
 
-def record(program: Path, directory: Path) -> None:
-    with ExitStack() as stack:
-        nodes = start_nodes(program, directory, stack)
-        urls = list(nodes)
-        for url in urls:
-            wait_until_ready(connect(url, OPERATOR))
-        token = {"name": "bench", "role": "orchestrator", "tenant": "default"}
-        orchestrator = connect(urls[0], create(connect(urls[0], OPERATOR), "/v1/tokens", token)["secret"])
+def record(directory: Path) -> None:
+    with closing(Cluster(directory, Binaries.from_environment(), 3, CONFIG)) as cluster:
+        for node in cluster.nodes:
+            node.wrapper = [*CALLGRIND, f"--callgrind-out-file={directory}/{node.id}.out"]
+            node.env["RINGFENCE_LOG"] = "error"
+        urls = cluster.start(TIMEOUT_S).urls
+        orchestrator = connect(urls[0], cluster.role("orchestrator", "bench").token)
         runs = [create(orchestrator, "/v1/runs", {"name": "bench"}) for _ in range(CLIENTS)]
         clients = [connect(urls[number % len(urls)], run["token"]) for number, run in enumerate(runs)]
 
+        pids = [str(node.process.pid) for node in cluster.nodes]
         for cycles, command in ((5, "--zero"), (CYCLES_PER_CLIENT, "--dump")):
             run_cycles(clients, cycles)
-            subprocess.run(
-                ["callgrind_control", command, *map(str, nodes.values())], check=True, capture_output=True
-            )
+            subprocess.run(["callgrind_control", command, *pids], check=True, capture_output=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("program", type=Path)
     parser.add_argument(
         "--keep", type=Path, help="an empty directory that gets the profiles, for callgrind_annotate"
     )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
         directory = options.keep or Path(temporary)
-        record(options.program.resolve(), directory)
+        record(directory)
         profiles = "".join((directory / f"{node}.out.1").read_text() for node in (1, 2, 3))
 
     for name, pattern in (("whole-cycle", INSTRUCTIONS), ("allocations", ALLOCATION)):

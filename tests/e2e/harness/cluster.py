@@ -52,13 +52,13 @@ class Cluster:
         self.nodes.append(node)
         return node
 
-    def start(self) -> "Cluster":
+    def start(self, timeout_s: float = 60) -> "Cluster":
         """Start all nodes, bootstrap if necessary, and wait until all are ready."""
         for node in self.nodes[1:]:
             node.start()
         self.nodes[0].start("--bootstrap")
         for node in self.nodes:
-            node.wait_ready()
+            node.wait_ready(timeout_s)
         return self
 
     def add_member(self) -> Node:

@@ -24,7 +24,7 @@ def toml_value(value: Any) -> str:
 
 
 class Node:
-    """A node. Changes to `binaries`, `env` and `config` (dotted TOML keys) apply at the next start."""
+    """A node. Changes to `binaries`, `env`, `wrapper` and `config` (dotted TOML keys) apply at its start."""
 
     def __init__(self, node_id: int, directory: Path, binaries: Binaries, proxied: bool = False) -> None:
         api_port, peer_port = reserve_port(), reserve_port()
@@ -36,6 +36,8 @@ class Node:
         self.data_dir = directory / f"node-{node_id}"
         self.config_file = directory / f"node-{node_id}.toml"
         self.env: dict[str, str] = {}
+        # A command that runs the node, such as a profiler.
+        self.wrapper: list[str] = []
         self.config: dict[str, Any] = {
             "node.id": node_id,
             "node.data_dir": self.data_dir.name,
@@ -73,7 +75,7 @@ class Node:
     def start(self, *args: str) -> "Node":
         """Start the process without waiting for it."""
         assert not self.running, f"{self} is already running"
-        command = [self.binaries.ringfence, "serve", "--config", self.write_config(), *args]
+        command = [*self.wrapper, self.binaries.ringfence, "serve", "--config", self.write_config(), *args]
         self._process = Process(command, self.data_dir, self.env)
         return self
 
