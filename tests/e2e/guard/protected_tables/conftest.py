@@ -9,14 +9,17 @@ import pytest
 from guard.sql.support import migrations
 from harness import Postgres
 
-from .support import PROTECT, TABLES, owned_database
+from .support import PROTECT, TABLES, grant_for, observe, owned_database
 
+# A second cluster, or a table that could not be counted, would send later writes down slower paths.
 RESET = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables;
     DROP SCHEMA public CASCADE; CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC;
     DELETE FROM ringfence.excluded_tables; DELETE FROM ringfence.failed_approvals;
-    DELETE FROM ringfence.outbox;
-    DELETE FROM ringfence.operations; DELETE FROM ringfence.marks; DELETE FROM ringfence.fence_holders;"""
+    DELETE FROM ringfence.operations; DELETE FROM ringfence.marks; DELETE FROM ringfence.fence_holders;
+    DELETE FROM ringfence.outbox; DELETE FROM ringfence.lives WHERE cluster <> 'cluster';
+    UPDATE ringfence.history SET has_several_clusters = false WHERE has_several_clusters;
+    SELECT setval('ringfence.counts_all_until', 1);"""
 
 
 @pytest.fixture(scope="package")
@@ -29,6 +32,8 @@ def dsn(postgres: Postgres) -> Iterator[str]:
 @pytest.fixture(scope="package")
 def owner(dsn: str) -> Iterator[psycopg.Connection]:
     with psycopg.connect(dsn, autocommit=True) as connection:
+        # A cluster's first grant locks every scope, which would otherwise affect whichever test runs first.
+        observe(connection, grant_for("note/1"))
         yield connection
 
 

@@ -18,7 +18,7 @@ UNSEEN_EDITS = {
 
 @pytest.fixture(autouse=True)
 def stamped(agent):
-    agent.execute(f"{ITEMS} SELECT setval('ringfence.counts_all_until', 1)")
+    agent.execute(ITEMS)
     assert [common_write(agent)["outcome"] for _ in range(2)] == [OK, OK]
     assert value(agent, "SELECT stamp FROM ringfence.protected_tables WHERE family = 'item/{}'")
 
