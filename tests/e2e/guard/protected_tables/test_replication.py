@@ -7,6 +7,7 @@ import pytest
 from ringfence.guard import migrate
 
 from docs.pages import blocks
+from guard.sql.grants import Grant
 from guard.sql.support import value
 from harness import Postgres, wait_until
 
@@ -78,6 +79,8 @@ def test_subscriber_follows_a_migration_and_takes_over(cleanup, start):
     pair.follow_manual()
     pair.publisher.execute(PROTECT + edit(1) * 20)
     seen = write(pair.publisher, request(version(pair.publisher)))["version"]
+    # This stands for the delivery of that write's receipt.
+    pair.publisher.execute("DELETE FROM ringfence.outbox")
     # The subscriber has its own row in this table, and would halt if the refill were published.
     pair.publisher.execute("DELETE FROM ringfence.last_recovery")
     position(pair.publisher)
@@ -89,6 +92,22 @@ def test_subscriber_follows_a_migration_and_takes_over(cleanup, start):
     pair.subscriber.execute("UPDATE ringfence.history SET failover_unix_ms = NULL")
     assert version(pair.subscriber) > seen
     assert write(pair.subscriber, request(version(pair.subscriber)))["outcome"] == OK
+
+
+@pytest.mark.xfail(
+    strict=True, raises=psycopg.errors.UniqueViolation, reason="the outbox's sequence is not replicated"
+)
+def test_subscriber_takes_over_with_an_undelivered_receipt(cleanup):
+    pair = Pair(cleanup)
+    pair.follow_manual()
+    pair.publisher.execute(PROTECT)
+    assert write(pair.publisher, request(version(pair.publisher)))["outcome"] == OK
+    pair.catch_up()
+
+    pair.subscriber.execute(PROTECT)
+    renewed = Grant("cluster", 2, {"note/1": "x"}, issued_unix_s=2**40).claims
+    value(pair.subscriber, "SELECT ringfence.reseed(%s)", renewed)
+    assert write(pair.subscriber, request(version(pair.subscriber), grant=renewed))["outcome"] == OK
 
 
 def test_subscriber_records_a_large_statement_on_its_own_protected_table(cleanup):
