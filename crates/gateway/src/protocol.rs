@@ -7,8 +7,8 @@ use crate::{
     response::errors::UpstreamErrors,
     upstream::{Backend, Context},
 };
-use async_trait::async_trait;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use ringfence_protocol::{LeaseId, Problem, Scope};
 use std::sync::Arc;
@@ -28,7 +28,6 @@ pub(crate) struct PendingWrite<'a> {
 
 /// Everything about one protocol. Each supertrait is declared in the lowest module that needs it, and the methods here
 /// are for the few protocols that take part in the dispatch of a request.
-#[async_trait]
 pub(crate) trait Protocol: Dialect + UpstreamErrors + Model {
     /// Whether only the upstream knows which objects a request names.
     fn needs_resolving(&self, _call: &Call<'_>) -> bool {
@@ -36,28 +35,38 @@ pub(crate) trait Protocol: Dialect + UpstreamErrors + Model {
     }
 
     /// Looks those objects up, and returns the call on their route. `allow` is the run's list.
-    async fn resolve<'a>(
-        &self,
-        _reader: Reader<'_>,
-        call: &Call<'a>,
-        _allow: Option<&[Scope]>,
-    ) -> Result<Call<'a>, Problem> {
-        Ok(call.clone())
+    fn resolve<'a, 'c>(
+        &'a self,
+        _reader: Reader<'a>,
+        call: &'a Call<'c>,
+        _allow: Option<&'a [Scope]>,
+    ) -> BoxFuture<'a, Result<Call<'c>, Problem>> {
+        Box::pin(async move { Ok(call.clone()) })
     }
 
     /// Responds to a read whose response the gateway must rewrite. The client reaches the upstream at `base_url`.
-    async fn serve_read(&self, _reader: Reader<'_>, _base_url: &str) -> Result<Option<Response>, Problem> {
-        Ok(None)
+    fn serve_read<'a>(
+        &'a self,
+        _reader: Reader<'a>,
+        _base_url: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Response>, Problem>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Responds to a write that never reaches the upstream, such as a request for a lock.
-    async fn serve_locally(&self, _write: PendingWrite<'_>) -> Result<Option<Response>, Problem> {
-        Ok(None)
+    fn serve_locally<'a>(
+        &'a self,
+        _write: PendingWrite<'a>,
+    ) -> BoxFuture<'a, Result<Option<Response>, Problem>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Returns the only lease under which a write may run, and whether that has just been acquired again.
-    async fn required_lease(&self, _write: PendingWrite<'_>) -> Result<Option<(LeaseId, bool)>, Problem> {
-        Ok(None)
+    fn required_lease<'a>(
+        &'a self,
+        _write: PendingWrite<'a>,
+    ) -> BoxFuture<'a, Result<Option<(LeaseId, bool)>, Problem>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Whether the retry of a write whose response was not stored is sent as a new write.
@@ -66,7 +75,9 @@ pub(crate) trait Protocol: Dialect + UpstreamErrors + Model {
     }
 
     /// Changes a redirect, so that a run with an `allow` list can follow it.
-    async fn adapt_redirect(&self, _reader: Reader<'_>, _headers: &mut HeaderMap) {}
+    fn adapt_redirect<'a>(&'a self, _reader: Reader<'a>, _headers: &'a mut HeaderMap) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 
     /// The same for the links of any response, which point at the gateway by now.
     fn adapt_links(&self, _call: &Call<'_>, _headers: &mut HeaderMap) {}

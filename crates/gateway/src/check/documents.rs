@@ -12,7 +12,7 @@ use crate::{
     response::Buffered,
     syntax::encoding::sha256,
 };
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use ringfence_protocol::{
     Problem,
@@ -58,7 +58,6 @@ fn tag_digest(call: &Call<'_>, response: &Buffered) -> Option<u64> {
     etag::tag_of(response).map(|tag| digest(tag.trim_matches('"')))
 }
 
-#[async_trait]
 impl Undoable for Routes {
     fn objects(&self, call: &Call<'_>) -> Option<Vec<Locator>> {
         let is_of_document = matches!(call.method, Method::PUT | Method::PATCH | Method::DELETE)
@@ -86,55 +85,63 @@ impl Undoable for Routes {
         }])
     }
 
-    async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        let (response, content) =
-            reader.download(&object.target, header_map(&object.headers), MAX_OBJECT_BYTES).await?;
-        if response.status != StatusCode::OK {
-            return Ok(is_missing(response.status).then(Snapshot::default));
-        }
+    fn read<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        Box::pin(async move {
+            let (response, content) =
+                reader.download(&object.target, header_map(&object.headers), MAX_OBJECT_BYTES).await?;
+            if response.status != StatusCode::OK {
+                return Ok(is_missing(response.status).then(Snapshot::default));
+            }
 
-        // A server may store JSON in another spelling than it received.
-        let mut digests = Vec::from_iter(tag_digest(reader.call(), &response));
-        digests.extend(content.as_deref().map(|bytes| digest(&sha256(bytes))));
-        digests.extend(
-            content
-                .as_deref()
-                .filter(|_| response.header("content-type").contains("json"))
-                .and_then(json_digest),
-        );
-        Ok((!digests.is_empty()).then(|| Snapshot {
-            validators: Validators(digests),
-            content,
-            headers: listed_headers(STORED_HEADERS, &response.headers),
-            pin: etag::tag_of(&response).map(str::to_owned),
-            ..Snapshot::default()
-        }))
+            // A server may store JSON in another spelling than it received.
+            let mut digests = Vec::from_iter(tag_digest(reader.call(), &response));
+            digests.extend(content.as_deref().map(|bytes| digest(&sha256(bytes))));
+            digests.extend(
+                content
+                    .as_deref()
+                    .filter(|_| response.header("content-type").contains("json"))
+                    .and_then(json_digest),
+            );
+            Ok((!digests.is_empty()).then(|| Snapshot {
+                validators: Validators(digests),
+                content,
+                headers: listed_headers(STORED_HEADERS, &response.headers),
+                pin: etag::tag_of(&response).map(str::to_owned),
+                ..Snapshot::default()
+            }))
+        })
     }
 
-    async fn state_after(
-        &self,
-        reader: Reader<'_>,
-        _data: &mut ChangeData,
-        response: &Buffered,
-    ) -> Option<Snapshot> {
-        let call = reader.call();
-        if call.method == Method::DELETE {
-            return Some(Snapshot::default());
-        }
+    fn state_after<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        _data: &'a mut ChangeData,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Option<Snapshot>> {
+        Box::pin(async move {
+            let call = reader.call();
+            if call.method == Method::DELETE {
+                return Some(Snapshot::default());
+            }
 
-        // A server that adds fields usually returns the resulting document.
-        let mut digests = Vec::from_iter(tag_digest(call, response));
-        let returned = response
-            .decompressed()
-            .filter(|body| digests.is_empty() && !matches!(body.trim_ascii(), b"{}" | b"[]"));
-        digests.extend(returned.as_deref().and_then(json_digest));
-        let content = Content::of_request(reader).into_bytes().filter(|_| call.method == Method::PUT);
-        digests.extend((call.method == Method::PUT).then(|| digest(&call.body.sha256())));
-        digests.extend(content.as_deref().and_then(json_digest));
-        (!digests.is_empty()).then(|| Snapshot {
-            validators: Validators(digests),
-            content,
-            ..Snapshot::default()
+            // A server that adds fields usually returns the resulting document.
+            let mut digests = Vec::from_iter(tag_digest(call, response));
+            let returned = response
+                .decompressed()
+                .filter(|body| digests.is_empty() && !matches!(body.trim_ascii(), b"{}" | b"[]"));
+            digests.extend(returned.as_deref().and_then(json_digest));
+            let content = Content::of_request(reader).into_bytes().filter(|_| call.method == Method::PUT);
+            digests.extend((call.method == Method::PUT).then(|| digest(&call.body.sha256())));
+            digests.extend(content.as_deref().and_then(json_digest));
+            (!digests.is_empty()).then(|| Snapshot {
+                validators: Validators(digests),
+                content,
+                ..Snapshot::default()
+            })
         })
     }
 
@@ -165,30 +172,32 @@ impl Undoable for Routes {
         }
     }
 
-    async fn revert(
-        &self,
-        reader: Reader<'_>,
-        states: &States,
-        goal: &mut Snapshot,
-    ) -> Result<Result<Reverting, String>, Problem> {
-        let mut write = Reverting::whole(states, goal);
-        let route = sibling(reader.call(), write.method.as_str());
-        write.pin.take_if(|_| route.is_none_or(|route| route.etag.is_none()));
+    fn revert<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        states: &'a States,
+        goal: &'a mut Snapshot,
+    ) -> BoxFuture<'a, Result<Result<Reverting, String>, Problem>> {
+        Box::pin(async move {
+            let mut write = Reverting::whole(states, goal);
+            let route = sibling(reader.call(), write.method.as_str());
+            write.pin.take_if(|_| route.is_none_or(|route| route.etag.is_none()));
 
-        // An upstream that checks versions itself must get the current one.
-        let Some(version) = route.and_then(|route| route.version.as_ref()) else { return Ok(Ok(write)) };
-        let document = |state: &Snapshot| serde_json::from_slice::<Value>(state.content.as_ref()?).ok();
-        if let Some(pointer) = &version.pointer
-            && let Some((mut earlier, current)) = document(goal).zip(document(&states.current))
-            && let Some((old, new)) = earlier.pointer_mut(pointer).zip(current.pointer(pointer))
-        {
-            old.clone_from(new);
-            write.body = earlier.to_string().into();
-        } else if version.source == VersionSource::Header && states.current.is_missing() {
-            write.headers.insert("if-none-match".into(), "*".into());
-        } else if version.source == VersionSource::Header {
-            write.headers.extend(states.current.pin.clone().map(|tag| ("if-match".into(), tag)));
-        }
-        Ok(Ok(write))
+            // An upstream that checks versions itself must get the current one.
+            let Some(version) = route.and_then(|route| route.version.as_ref()) else { return Ok(Ok(write)) };
+            let document = |state: &Snapshot| serde_json::from_slice::<Value>(state.content.as_ref()?).ok();
+            if let Some(pointer) = &version.pointer
+                && let Some((mut earlier, current)) = document(goal).zip(document(&states.current))
+                && let Some((old, new)) = earlier.pointer_mut(pointer).zip(current.pointer(pointer))
+            {
+                old.clone_from(new);
+                write.body = earlier.to_string().into();
+            } else if version.source == VersionSource::Header && states.current.is_missing() {
+                write.headers.insert("if-none-match".into(), "*".into());
+            } else if version.source == VersionSource::Header {
+                write.headers.extend(states.current.pin.clone().map(|tag| ("if-match".into(), tag)));
+            }
+            Ok(Ok(write))
+        })
     }
 }

@@ -22,8 +22,8 @@ pub(crate) use reader::Reader;
 use ringfence_protocol::gateway::ReviewDepth;
 
 use crate::{preset::Preset, request::Call, response::Buffered};
-use async_trait::async_trait;
 use fields::Fields;
+use futures_util::future::BoxFuture;
 use ringfence_protocol::{
     Problem, ResourceId,
     gateway::{
@@ -104,7 +104,6 @@ impl Landing {
 }
 
 /// The knowledge of one protocol. An error from any method means that a read failed for a passing reason.
-#[async_trait]
 pub(crate) trait Model: Sync {
     /// Whether a write is checked.
     fn is_checked(&self, call: &Call<'_>) -> bool {
@@ -123,13 +122,17 @@ pub(crate) trait Model: Sync {
 
     /// Returns what a successful read will show, if its response cannot state that. It runs before the read, so that
     /// it includes no change that the client does not get.
-    async fn observe_before(&self, _reader: Reader<'_>) -> Result<Vec<Observation>, Problem> {
-        Ok(Vec::new())
+    fn observe_before<'a>(&'a self, _reader: Reader<'a>) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// Returns what the response to a read shows its run.
-    async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
-        routes::observe(reader, response).await
+    fn observe<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(routes::observe(reader, response))
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -156,18 +159,26 @@ pub(crate) trait Model: Sync {
     }
 
     /// Looks up what a rule or an approver needs to know about a write.
-    async fn review(&self, reader: Reader<'_>, _depth: ReviewDepth) -> Result<Review, Problem> {
-        routes::preview(reader).await
+    fn review<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        _depth: ReviewDepth,
+    ) -> BoxFuture<'a, Result<Review, Problem>> {
+        Box::pin(routes::preview(reader))
     }
 
     /// Validates a checked write, and returns what the request itself states about its objects.
-    async fn prepare(&self, _call: &Call<'_>) -> Result<Option<Inspection>, Problem> {
-        Ok(None)
+    fn prepare<'a>(&'a self, _call: &'a Call<'a>) -> BoxFuture<'a, Result<Option<Inspection>, Problem>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Reads the objects of a write. One that cannot be read has an unknown state.
-    async fn inspect(&self, reader: Reader<'_>, _request: &InspectionRequest) -> Result<Vec<Found>, Problem> {
-        routes::inspect(reader).await
+    fn inspect<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        _request: &'a InspectionRequest,
+    ) -> BoxFuture<'a, Result<Vec<Found>, Problem>> {
+        Box::pin(routes::inspect(reader))
     }
 
     /// Returns the request with a condition on the state that was found, if the upstream takes one.
@@ -196,26 +207,32 @@ pub(crate) trait Model: Sync {
     }
 
     /// Returns the result of a write that succeeded. `before` is its first object, if that was inspected.
-    async fn written(
-        &self,
-        reader: Reader<'_>,
-        before: Option<&Found>,
-        response: &Buffered,
-    ) -> WrittenObjects {
-        let written = if content::compares_write(reader.call()) {
-            content::written(reader, before, response).await
-        } else {
-            routes::written(reader, response).await
-        };
-        WrittenObjects {
-            probes: Vec::from_iter(Box::pin(creation::probe(reader, response)).await),
-            ..written
-        }
+    fn written<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        before: Option<&'a Found>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, WrittenObjects> {
+        Box::pin(async move {
+            let written = if content::compares_write(reader.call()) {
+                content::written(reader, before, response).await
+            } else {
+                routes::written(reader, response).await
+            };
+            WrittenObjects {
+                probes: Vec::from_iter(Box::pin(creation::probe(reader, response)).await),
+                ..written
+            }
+        })
     }
 
     /// Reads the object of a write whose response was lost.
-    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
-        routes::landing(reader, first).await
+    fn landing<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        first: &'a FirstSend,
+    ) -> BoxFuture<'a, Result<Landing, Problem>> {
+        Box::pin(routes::landing(reader, first))
     }
 
     /// Returns the means to undo writes, if the protocol has any.

@@ -9,9 +9,9 @@ use crate::{
     response::Buffered,
     syntax::headers::is_listed,
 };
-use async_trait::async_trait;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method};
 use ringfence_protocol::{
     Problem, ResourceId,
@@ -219,7 +219,6 @@ impl Reverting {
 }
 
 /// A protocol whose writes can be undone. An error from any method means that a read failed for a passing reason.
-#[async_trait]
 pub(crate) trait Undoable: Sync {
     /// Whether recording takes a read and stores data, so that the upstream must opt in.
     fn is_optional(&self) -> bool {
@@ -240,20 +239,28 @@ pub(crate) trait Undoable: Sync {
     }
 
     /// Returns the current state, or `None` if the upstream does not show it.
-    async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem>;
+    fn read<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>>;
 
     /// Returns the state that the reader's write is about to replace.
-    async fn read_before(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        self.read(reader, object).await
+    fn read_before<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        self.read(reader, object)
     }
 
     /// Returns the state in which the successful write has left the object.
-    async fn state_after(
-        &self,
-        reader: Reader<'_>,
-        data: &mut ChangeData,
-        response: &Buffered,
-    ) -> Option<Snapshot>;
+    fn state_after<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        data: &'a mut ChangeData,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Option<Snapshot>>;
 
     /// States the ways back, and whatever else the cluster should know.
     fn describe(&self, call: &Call<'_>, data: &ChangeData, change: &mut RecordedChange);
@@ -264,8 +271,8 @@ pub(crate) trait Undoable: Sync {
     }
 
     /// Returns a command with which a person can revert the change. Unlike the recorded one, it may rest on a read.
-    async fn command(&self, _reader: Reader<'_>, _states: &States) -> Option<String> {
-        None
+    fn command<'a>(&'a self, _reader: Reader<'a>, _states: &'a States) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async { None })
     }
 
     /// Whether the objects are files, any of which can hold the content of any other.
@@ -282,23 +289,23 @@ pub(crate) trait Undoable: Sync {
     }
 
     /// Finds out what would keep the write from succeeding now.
-    async fn dry_run(
-        &self,
-        _reader: Reader<'_>,
-        _states: &States,
-        _write: &Reverting,
-    ) -> Result<DryRun, Problem> {
-        Ok(DryRun::default())
+    fn dry_run<'a>(
+        &'a self,
+        _reader: Reader<'a>,
+        _states: &'a States,
+        _write: &'a Reverting,
+    ) -> BoxFuture<'a, Result<DryRun, Problem>> {
+        Box::pin(async { Ok(DryRun::default()) })
     }
 
     /// Returns, for each of `deleted`, an object that depends on it. Those with the UIDs in `own` do not count.
-    async fn dependents(
-        &self,
-        _reader: Reader<'_>,
-        _deleted: &[&Relations],
-        _own: &BTreeSet<&str>,
-    ) -> Result<Vec<Option<String>>, Problem> {
-        Ok(Vec::new())
+    fn dependents<'a>(
+        &'a self,
+        _reader: Reader<'a>,
+        _deleted: &'a [&'a Relations],
+        _own: &'a BTreeSet<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<Option<String>>, Problem>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// Returns a second write that a restored object needs, if the protocol `merges`.
@@ -307,12 +314,12 @@ pub(crate) trait Undoable: Sync {
     }
 
     /// Returns the write that reaches `goal`, or the reason that there is none.
-    async fn revert(
-        &self,
-        reader: Reader<'_>,
-        states: &States,
-        goal: &mut Snapshot,
-    ) -> Result<Result<Reverting, String>, Problem>;
+    fn revert<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        states: &'a States,
+        goal: &'a mut Snapshot,
+    ) -> BoxFuture<'a, Result<Result<Reverting, String>, Problem>>;
 }
 
 pub(crate) fn by_action(action: &str) -> Reversal {

@@ -14,9 +14,9 @@ use crate::{
     response::ClientFormat,
     syntax::git::{serves, split_lfs},
 };
-use async_trait::async_trait;
 use axum::response::Response;
 use facts::Fact;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, request::Parts};
 use ringfence_protocol::{Problem, Scope};
 
@@ -99,32 +99,39 @@ fn under_allowed_name<'a>(call: &Call<'a>, allow: Option<&[Scope]>) -> Result<Ca
     Ok(if !is_allowed(call) && is_allowed(&renamed) { renamed } else { call.clone() })
 }
 
-#[async_trait]
 impl Protocol for Git {
     fn needs_resolving(&self, call: &Call<'_>) -> bool {
         call.facts.has(Fact::OtherName) || lfs::Indirect::of(call).is_some()
     }
 
-    async fn resolve<'a>(
-        &self,
-        reader: Reader<'_>,
-        call: &Call<'a>,
-        allow: Option<&[Scope]>,
-    ) -> Result<Call<'a>, Problem> {
-        let named = under_allowed_name(call, allow)?;
-        match lfs::Indirect::of(call) {
-            Some(transfer) => transfer.resolve(reader, named).await,
-            None => Ok(named),
-        }
+    fn resolve<'a, 'c>(
+        &'a self,
+        reader: Reader<'a>,
+        call: &'a Call<'c>,
+        allow: Option<&'a [Scope]>,
+    ) -> BoxFuture<'a, Result<Call<'c>, Problem>> {
+        Box::pin(async move {
+            let named = under_allowed_name(call, allow)?;
+            match lfs::Indirect::of(call) {
+                Some(transfer) => transfer.resolve(reader, named).await,
+                None => Ok(named),
+            }
+        })
     }
 
-    async fn serve_read(&self, reader: Reader<'_>, base_url: &str) -> Result<Option<Response>, Problem> {
-        if reader.call().facts.has(Fact::LfsBatch) {
-            lfs::batch(reader, base_url).await.map(Some)
-        } else {
-            // A transfer that is still indirect is for an object that the server already has.
-            let upload = lfs::Indirect::of(reader.call()).filter(|_| !reader.call().method.is_safe());
-            Ok(upload.map(|_| Response::default()))
-        }
+    fn serve_read<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        base_url: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Response>, Problem>> {
+        Box::pin(async move {
+            if reader.call().facts.has(Fact::LfsBatch) {
+                lfs::batch(reader, base_url).await.map(Some)
+            } else {
+                // A transfer that is still indirect is for an object that the server already has.
+                let upload = lfs::Indirect::of(reader.call()).filter(|_| !reader.call().method.is_safe());
+                Ok(upload.map(|_| Response::default()))
+            }
+        })
     }
 }

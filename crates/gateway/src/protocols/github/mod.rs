@@ -13,8 +13,8 @@ use crate::{
     response::ClientFormat,
     syntax::git::is_download,
 };
-use async_trait::async_trait;
 use facts::Fact;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, request::Parts};
 use ringfence_protocol::{Problem, Scope};
 
@@ -73,23 +73,24 @@ impl Dialect for Github {
     }
 }
 
-#[async_trait]
 impl Protocol for Github {
     fn needs_resolving(&self, call: &Call<'_>) -> bool {
         model::is_graphql(call)
     }
 
-    async fn resolve<'a>(
-        &self,
-        reader: Reader<'_>,
-        call: &Call<'a>,
-        allow: Option<&[Scope]>,
-    ) -> Result<Call<'a>, Problem> {
-        model::resolve(reader, call, allow).await
+    fn resolve<'a, 'c>(
+        &'a self,
+        reader: Reader<'a>,
+        call: &'a Call<'c>,
+        allow: Option<&'a [Scope]>,
+    ) -> BoxFuture<'a, Result<Call<'c>, Problem>> {
+        Box::pin(model::resolve(reader, call, allow))
     }
 
-    async fn adapt_redirect(&self, reader: Reader<'_>, headers: &mut HeaderMap) {
-        links::name_redirect(reader, headers).await;
+    fn adapt_redirect<'a>(&'a self, reader: Reader<'a>, headers: &'a mut HeaderMap) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            links::name_redirect(reader, headers).await;
+        })
     }
 
     fn adapt_links(&self, call: &Call<'_>, headers: &mut HeaderMap) {

@@ -11,8 +11,8 @@ use crate::{
     request::Call,
     response::ClientFormat,
 };
-use async_trait::async_trait;
 use facts::Fact;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method, request::Parts};
 use ringfence_protocol::{Problem, Scope};
 
@@ -91,27 +91,28 @@ impl Dialect for Kubernetes {
     }
 }
 
-#[async_trait]
 impl Protocol for Kubernetes {
     fn needs_resolving(&self, call: &Call<'_>) -> bool {
         call.facts.has(Fact::SelectedObject)
     }
 
     /// A list that is limited to one name needs the permission for either its collection or that object.
-    async fn resolve<'a>(
-        &self,
-        _reader: Reader<'_>,
-        call: &Call<'a>,
-        allow: Option<&[Scope]>,
-    ) -> Result<Call<'a>, Problem> {
-        let collection = call.resource()?;
-        if allow.is_none_or(|allow| allow.iter().any(|scope| scope.covers(&collection))) {
-            return Ok(call.clone());
-        }
+    fn resolve<'a, 'c>(
+        &'a self,
+        _reader: Reader<'a>,
+        call: &'a Call<'c>,
+        allow: Option<&'a [Scope]>,
+    ) -> BoxFuture<'a, Result<Call<'c>, Problem>> {
+        Box::pin(async move {
+            let collection = call.resource()?;
+            if allow.is_none_or(|allow| allow.iter().any(|scope| scope.covers(&collection))) {
+                return Ok(call.clone());
+            }
 
-        let mut facts = call.facts.clone();
-        facts.replace(Fact::Object, call.facts.get(Fact::SelectedObject));
-        call.with_facts(facts)
+            let mut facts = call.facts.clone();
+            facts.replace(Fact::Object, call.facts.get(Fact::SelectedObject));
+            call.with_facts(facts)
+        })
     }
 
     /// The response to the write of a Secret is never stored.

@@ -9,9 +9,9 @@ use crate::{
     protocol::{PendingWrite, Protocol},
     response::ClientFormat,
 };
-use async_trait::async_trait;
 use axum::response::Response;
 use facts::Fact;
+use futures_util::future::BoxFuture;
 use http::request::Parts;
 use lock::Locker;
 use ringfence_protocol::{LeaseId, Problem};
@@ -49,16 +49,23 @@ impl Dialect for Terraform {
     }
 }
 
-#[async_trait]
 impl Protocol for Terraform {
-    async fn serve_locally(&self, write: PendingWrite<'_>) -> Result<Option<Response>, Problem> {
-        if write.context.call.action().as_str() != facts::LOCK_ACTION {
-            return Ok(None);
-        }
-        Locker::new(write).serve(write.lock_ttl_ms).await.map(Some)
+    fn serve_locally<'a>(
+        &'a self,
+        write: PendingWrite<'a>,
+    ) -> BoxFuture<'a, Result<Option<Response>, Problem>> {
+        Box::pin(async move {
+            if write.context.call.action().as_str() != facts::LOCK_ACTION {
+                return Ok(None);
+            }
+            Locker::new(write).serve(write.lock_ttl_ms).await.map(Some)
+        })
     }
 
-    async fn required_lease(&self, write: PendingWrite<'_>) -> Result<Option<(LeaseId, bool)>, Problem> {
-        Locker::new(write).required_lease().await
+    fn required_lease<'a>(
+        &'a self,
+        write: PendingWrite<'a>,
+    ) -> BoxFuture<'a, Result<Option<(LeaseId, bool)>, Problem>> {
+        Box::pin(async move { Locker::new(write).required_lease().await })
     }
 }

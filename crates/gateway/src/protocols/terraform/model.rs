@@ -4,28 +4,33 @@ use crate::{
     check::{FirstSend, Landing, Model, Reader, etag, routes, words},
     request::Call,
 };
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use ringfence_protocol::{
     Problem, ResourceId,
     gateway::{CheckRules, Extent},
 };
 
-#[async_trait]
 impl Model for Terraform {
     /// A path below a state is another state, and not a part of it.
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
         Ok(CheckRules { extent: Extent::Object, ..routes::rules(call) })
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
-        let call = reader.call();
-        if call.body.length() == 0 {
-            return routes::landing(reader, first).await;
-        }
+    fn landing<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        first: &'a FirstSend,
+    ) -> BoxFuture<'a, Result<Landing, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            if call.body.length() == 0 {
+                return routes::landing(reader, first).await;
+            }
 
-        // Each save has a new serial number, so the store did not have this content before.
-        etag::landing_of_put(reader, &call.target, HeaderMap::new()).await
+            // Each save has a new serial number, so the store did not have this content before.
+            etag::landing_of_put(reader, &call.target, HeaderMap::new()).await
+        })
     }
 
     fn read_command(&self, call: &Call<'_>, _resource: &ResourceId) -> Option<Vec<String>> {

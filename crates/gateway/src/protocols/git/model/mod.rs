@@ -18,7 +18,7 @@ use crate::{
     response::{Buffered, unavailable},
     syntax::git::{PUSH_RESULT, Update, lines, report},
 };
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use gix_hash::ObjectId;
 use http::{HeaderMap, Method, StatusCode};
 use pack::Pack;
@@ -90,7 +90,6 @@ fn repository_path<'a>(call: &'a Call<'_>) -> &'a str {
         .unwrap_or_else(|| call.path().rsplit_once('/').unwrap_or_default().0)
 }
 
-#[async_trait]
 impl Model for Git {
     fn is_checked(&self, call: &Call<'_>) -> bool {
         if let Some(is_checked) = call.route.stale_check {
@@ -119,19 +118,25 @@ impl Model for Git {
             && fetch::lists_refs(call, &fetch::request_lines(call))
     }
 
-    async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
-        let call = reader.call();
-        if !call.facts.has(Fact::Repository) {
-            return crate::check::routes::observe(reader, response).await;
-        }
+    fn observe<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            if !call.facts.has(Fact::Repository) {
+                return crate::check::routes::observe(reader, response).await;
+            }
 
-        let is_smart = response.status.is_success()
-            && (call.method == Method::POST || call.parameter("service").is_some());
-        if !is_smart {
-            debug!(status = response.status.as_u16(), "counts as nothing: not a successful smart fetch");
-            return Ok(Vec::new());
-        }
-        Ok(fetch::observe(call, &call.resource()?, response))
+            let is_smart = response.status.is_success()
+                && (call.method == Method::POST || call.parameter("service").is_some());
+            if !is_smart {
+                debug!(status = response.status.as_u16(), "counts as nothing: not a successful smart fetch");
+                return Ok(Vec::new());
+            }
+            Ok(fetch::observe(call, &call.resource()?, response))
+        })
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -154,56 +159,66 @@ impl Model for Git {
         Ok(crate::check::Reach { needs_lookup: !targets.is_empty(), targets })
     }
 
-    async fn review(
-        &self,
-        reader: Reader<'_>,
+    fn review<'a>(
+        &'a self,
+        reader: Reader<'a>,
         depth: ringfence_protocol::gateway::ReviewDepth,
-    ) -> Result<crate::check::Review, Problem> {
-        review::review_push(reader, depth).await
+    ) -> BoxFuture<'a, Result<crate::check::Review, Problem>> {
+        Box::pin(review::review_push(reader, depth))
     }
 
-    async fn prepare(&self, call: &Call<'_>) -> Result<Option<Inspection>, Problem> {
-        read_pack(call, Pack::verify).await?;
-        Ok(Some(Inspection {
-            depth: InspectionDepth::State,
-            objects: old_states(call),
-            ..Inspection::default()
-        }))
+    fn prepare<'a>(&'a self, call: &'a Call<'a>) -> BoxFuture<'a, Result<Option<Inspection>, Problem>> {
+        Box::pin(async move {
+            read_pack(call, Pack::verify).await?;
+            Ok(Some(Inspection {
+                depth: InspectionDepth::State,
+                objects: old_states(call),
+                ..Inspection::default()
+            }))
+        })
     }
 
-    async fn inspect(&self, reader: Reader<'_>, request: &InspectionRequest) -> Result<Vec<Found>, Problem> {
-        let call = reader.call();
-        let mut objects = old_states(call);
+    fn inspect<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        request: &'a InspectionRequest,
+    ) -> BoxFuture<'a, Result<Vec<Found>, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            let mut objects = old_states(call);
 
-        let mut trace = Trace::of(reader).await?;
-        for (object, update) in objects.iter_mut().zip(updates(call)) {
-            if request.objects.contains(&object.position) {
-                object.altered = trace.is_fast_forward(update).await?.then(Vec::new);
+            let mut trace = Trace::of(reader).await?;
+            for (object, update) in objects.iter_mut().zip(updates(call)) {
+                if request.objects.contains(&object.position) {
+                    object.altered = trace.is_fast_forward(update).await?.then(Vec::new);
+                }
             }
-        }
 
-        let fast_forwards = objects.iter().filter(|object| object.altered.is_some()).count();
-        debug!(fast_forwards, "traced the moved refs: any but a fast-forward counts as forced");
-        Ok(objects
-            .into_iter()
-            .map(|object| Found { object, doubt: trace.server.doubt(), ..Found::default() })
-            .collect())
+            let fast_forwards = objects.iter().filter(|object| object.altered.is_some()).count();
+            debug!(fast_forwards, "traced the moved refs: any but a fast-forward counts as forced");
+            Ok(objects
+                .into_iter()
+                .map(|object| Found { object, doubt: trace.server.doubt(), ..Found::default() })
+                .collect())
+        })
     }
 
-    async fn written(
-        &self,
-        reader: Reader<'_>,
-        _before: Option<&Found>,
-        response: &Buffered,
-    ) -> WrittenObjects {
-        let report = response.decompressed().and_then(|body| report(&body)).unwrap_or_default();
-        let is_refused = |name: &str| report.iter().any(|line| line.split(' ').take(2).eq(["ng", name]));
+    fn written<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        _before: Option<&'a Found>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, WrittenObjects> {
+        Box::pin(async move {
+            let report = response.decompressed().and_then(|body| report(&body)).unwrap_or_default();
+            let is_refused = |name: &str| report.iter().any(|line| line.split(' ').take(2).eq(["ng", name]));
 
-        let states = updates(reader.call())
-            .iter()
-            .map(|it| state_of(if is_refused(&it.name) { &it.old } else { &it.new }))
-            .collect();
-        WrittenObjects { states, ..WrittenObjects::default() }
+            let states = updates(reader.call())
+                .iter()
+                .map(|it| state_of(if is_refused(&it.name) { &it.old } else { &it.new }))
+                .collect();
+            WrittenObjects { states, ..WrittenObjects::default() }
+        })
     }
 
     /// A send changes a ref only while it has the old commit.
@@ -211,39 +226,48 @@ impl Model for Git {
         call.facts.parsed::<Push>().is_some()
     }
 
-    async fn landing(&self, reader: Reader<'_>, _first: &FirstSend) -> Result<Landing, Problem> {
-        let call = reader.call();
-        let Some(push) = call.facts.parsed::<Push>().filter(|_| call.facts.has(Fact::Report)) else {
-            debug!("the lost write stays open: it is not a push that asks for a report");
-            return Ok(Landing::Open);
-        };
+    fn landing<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        _first: &'a FirstSend,
+    ) -> BoxFuture<'a, Result<Landing, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            let Some(push) = call.facts.parsed::<Push>().filter(|_| call.facts.has(Fact::Report)) else {
+                debug!("the lost write stays open: it is not a push that asks for a report");
+                return Ok(Landing::Open);
+            };
 
-        let target = format!("{}/info/refs?service=git-receive-pack", repository_path(call));
-        let response = reader.read(Method::GET, &target, HeaderMap::new()).await?;
-        let body = response.decompressed().filter(|_| response.status.is_success()).unwrap_or_default();
-        let listed = lines(&mut body.as_slice());
-        let refs: BTreeMap<_, _> = listed
-            .iter()
-            .filter_map(|line| line.split('\0').next()?.split_once(' '))
-            .map(|(id, name)| (name, id))
-            .collect();
+            let target = format!("{}/info/refs?service=git-receive-pack", repository_path(call));
+            let response = reader.read(Method::GET, &target, HeaderMap::new()).await?;
+            let body = response.decompressed().filter(|_| response.status.is_success()).unwrap_or_default();
+            let listed = lines(&mut body.as_slice());
+            let refs: BTreeMap<_, _> = listed
+                .iter()
+                .filter_map(|line| line.split('\0').next()?.split_once(' '))
+                .map(|(id, name)| (name, id))
+                .collect();
 
-        // Without a listing, every deletion would seem to have landed.
-        if refs.is_empty() {
-            debug!(status = response.status.as_u16(), "the lost push stays open: the server listed no refs");
-            return Ok(Landing::Open);
-        }
+            // Without a listing, every deletion would seem to have landed.
+            if refs.is_empty() {
+                debug!(
+                    status = response.status.as_u16(),
+                    "the lost push stays open: the server listed no refs"
+                );
+                return Ok(Landing::Open);
+            }
 
-        let has_landed = |update: &Update| {
-            refs.get(update.name.as_str()).and_then(|id| object_id(id)) == object_id(&update.new)
-        };
-        if !push.updates.iter().all(has_landed) {
-            debug!("the lost push stays open: a ref is not in its pushed state");
-            return Ok(Landing::Open);
-        }
+            let has_landed = |update: &Update| {
+                refs.get(update.name.as_str()).and_then(|id| object_id(id)) == object_id(&update.new)
+            };
+            if !push.updates.iter().all(has_landed) {
+                debug!("the lost push stays open: a ref is not in its pushed state");
+                return Ok(Landing::Open);
+            }
 
-        debug!("the lost push has landed: every ref is in its pushed state");
-        Ok(Landing::with_body(StatusCode::OK, PUSH_RESULT, push.report(None)))
+            debug!("the lost push has landed: every ref is in its pushed state");
+            Ok(Landing::with_body(StatusCode::OK, PUSH_RESULT, push.report(None)))
+        })
     }
 
     fn undoable(&self) -> Option<&'static dyn crate::check::record::Undoable> {

@@ -14,8 +14,8 @@ use crate::{
     response::Buffered,
     syntax::git::{Update, lines, packet, report},
 };
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use gix_hash::{Kind, ObjectId};
 use http::{HeaderMap, Method};
 use ringfence_protocol::{
@@ -64,7 +64,6 @@ fn push_body(name: &str, from: Option<ObjectId>, to: Option<ObjectId>) -> Option
     Some(body)
 }
 
-#[async_trait]
 impl Undoable for Git {
     fn is_optional(&self) -> bool {
         false
@@ -82,52 +81,66 @@ impl Undoable for Git {
         updates(call).iter().map(locate).collect()
     }
 
-    async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        let (mut unread, mut is_listing, mut found) = (Vec::new(), false, None);
-        let search = |chunk: &[u8]| {
-            unread.extend(chunk);
-            let mut rest = unread.as_slice();
-            for line in lines(&mut rest) {
-                // Even an empty repository has a line with capabilities.
-                is_listing |= line.contains('\0');
-                let mut words = line.split([' ', '\0']);
-                found = words
-                    .next()
-                    .filter(|_| words.next() == Some(&object.name))
-                    .map(at_commit)
-                    .or(found.take());
-            }
-            unread = rest.to_vec();
-            if found.is_some() || unread.len() > MAX_PACKET_BYTES {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        };
-        let response =
-            reader.stream((Method::GET, &object.target), HeaderMap::new(), Bytes::new(), search).await?;
-        let is_conclusive =
-            response.status.is_success() && is_listing && (found.is_some() || unread.is_empty());
-        Ok(is_conclusive.then(|| found.unwrap_or_default()))
+    fn read<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        Box::pin(async move {
+            let (mut unread, mut is_listing, mut found) = (Vec::new(), false, None);
+            let search = |chunk: &[u8]| {
+                unread.extend(chunk);
+                let mut rest = unread.as_slice();
+                for line in lines(&mut rest) {
+                    // Even an empty repository has a line with capabilities.
+                    is_listing |= line.contains('\0');
+                    let mut words = line.split([' ', '\0']);
+                    found = words
+                        .next()
+                        .filter(|_| words.next() == Some(&object.name))
+                        .map(at_commit)
+                        .or(found.take());
+                }
+                unread = rest.to_vec();
+                if found.is_some() || unread.len() > MAX_PACKET_BYTES {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            };
+            let response =
+                reader.stream((Method::GET, &object.target), HeaderMap::new(), Bytes::new(), search).await?;
+            let is_conclusive =
+                response.status.is_success() && is_listing && (found.is_some() || unread.is_empty());
+            Ok(is_conclusive.then(|| found.unwrap_or_default()))
+        })
     }
 
     /// A deletion that names no old commit removes the ref whatever it is. A server turns a push to `refs/for` into a review.
-    async fn read_before(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        let update =
-            update_of(reader.call(), object).filter(|it| object_id(&it.old).or(object_id(&it.new)).is_some());
-        Ok(update.filter(|it| !it.name.starts_with("refs/for/")).map(|update| at_commit(&update.old)))
+    fn read_before<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        Box::pin(async move {
+            let update = update_of(reader.call(), object)
+                .filter(|it| object_id(&it.old).or(object_id(&it.new)).is_some());
+            Ok(update.filter(|it| !it.name.starts_with("refs/for/")).map(|update| at_commit(&update.old)))
+        })
     }
 
-    async fn state_after(
-        &self,
-        reader: Reader<'_>,
-        data: &mut ChangeData,
-        response: &Buffered,
-    ) -> Option<Snapshot> {
-        let update = update_of(reader.call(), &data.object)?;
-        let report = report(&response.decompressed()?)?;
-        let is_refused = report.iter().any(|line| line.split(' ').take(2).eq(["ng", &update.name]));
-        Some(at_commit(if is_refused { &update.old } else { &update.new }))
+    fn state_after<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        data: &'a mut ChangeData,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Option<Snapshot>> {
+        Box::pin(async move {
+            let update = update_of(reader.call(), &data.object)?;
+            let report = report(&response.decompressed()?)?;
+            let is_refused = report.iter().any(|line| line.split(' ').take(2).eq(["ng", &update.name]));
+            Some(at_commit(if is_refused { &update.old } else { &update.new }))
+        })
     }
 
     fn describe(&self, call: &Call<'_>, data: &ChangeData, change: &mut RecordedChange) {
@@ -142,13 +155,15 @@ impl Undoable for Git {
     }
 
     /// After a forced push, a clone may lack the old commit.
-    async fn command(&self, reader: Reader<'_>, states: &States) -> Option<String> {
-        let after = states.after.as_ref().filter(|_| states.object.name.starts_with("refs/heads/"))?;
-        let (old, new) = commit_of(&states.before).zip(commit_of(after))?;
-        let is_forced = !Server::new(reader).is_in_history(&[old], &[new]).await.ok()?;
+    fn command<'a>(&'a self, reader: Reader<'a>, states: &'a States) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            let after = states.after.as_ref().filter(|_| states.object.name.starts_with("refs/heads/"))?;
+            let (old, new) = commit_of(&states.before).zip(commit_of(after))?;
+            let is_forced = !Server::new(reader).is_in_history(&[old], &[new]).await.ok()?;
 
-        let (start, end) = revert_command(old, new);
-        Some(if is_forced { format!("git fetch origin {old} && {start}{end}") } else { start + &end })
+            let (start, end) = revert_command(old, new);
+            Some(if is_forced { format!("git fetch origin {old} && {start}{end}") } else { start + &end })
+        })
     }
 
     /// A new ref can be a deleted one under another name, and a ref excludes all below its name.
@@ -172,26 +187,30 @@ impl Undoable for Git {
         })
     }
 
-    async fn revert(
-        &self,
-        reader: Reader<'_>,
-        states: &States,
-        goal: &mut Snapshot,
-    ) -> Result<Result<Reverting, String>, Problem> {
-        if let Some(lost) = Server::new(reader).lacking(Vec::from_iter(commit_of(goal))).await?.first() {
-            return Ok(Err(format!(
-                "the server no longer has the commit {lost}; push it from a clone that does"
-            )));
-        }
-        let write = push_body(&states.object.name, commit_of(&states.current), commit_of(goal)).map(|body| {
-            Reverting {
-                method: Method::POST,
-                target: format!("{}/git-receive-pack", repository_path(reader.call())),
-                headers: [("content-type".into(), "application/x-git-receive-pack-request".into())].into(),
-                body: body.into(),
-                pin: None,
+    fn revert<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        states: &'a States,
+        goal: &'a mut Snapshot,
+    ) -> BoxFuture<'a, Result<Result<Reverting, String>, Problem>> {
+        Box::pin(async move {
+            if let Some(lost) = Server::new(reader).lacking(Vec::from_iter(commit_of(goal))).await?.first() {
+                return Ok(Err(format!(
+                    "the server no longer has the commit {lost}; push it from a clone that does"
+                )));
             }
-        });
-        Ok(write.ok_or_else(|| "its record names no commit".to_owned()))
+            let write =
+                push_body(&states.object.name, commit_of(&states.current), commit_of(goal)).map(|body| {
+                    Reverting {
+                        method: Method::POST,
+                        target: format!("{}/git-receive-pack", repository_path(reader.call())),
+                        headers: [("content-type".into(), "application/x-git-receive-pack-request".into())]
+                            .into(),
+                        body: body.into(),
+                        pin: None,
+                    }
+                });
+            Ok(write.ok_or_else(|| "its record names no commit".to_owned()))
+        })
     }
 }

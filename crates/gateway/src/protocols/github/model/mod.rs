@@ -17,7 +17,7 @@ use crate::check::{
 };
 use crate::protocols::github::facts::Fact;
 use crate::{request::Call, response::Buffered};
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use http::Method;
 use nodes::Nodes;
 use ringfence_protocol::{
@@ -188,7 +188,6 @@ fn observe_listing(call: &Call<'_>, collection: &str) -> Result<Observation, Pro
     Ok(Observation::new(resource_of(call, collection)?, kind, ObjectState::Unknown))
 }
 
-#[async_trait]
 impl Model for Github {
     fn is_checked(&self, call: &Call<'_>) -> bool {
         if let Some(is_checked) = call.route.stale_check {
@@ -209,59 +208,69 @@ impl Model for Github {
     }
 
     /// A query is only a probe, because `gh issue edit` sends the same one as `gh issue view`.
-    async fn observe_before(&self, reader: Reader<'_>) -> Result<Vec<Observation>, Problem> {
-        let call = reader.call();
-        let queried = call.facts.get(Fact::Issue).iter().zip(call.facts.get(Fact::Groups));
-        let mut issues: Vec<_> =
-            queried.map(|(issue, groups)| (issue.clone(), groups.as_str(), ReadKind::Recheck)).collect();
-        if !issues.is_empty() {
-            debug!("counts as a probe, or a read after a rejection: gh sends the same query before an edit");
-        }
+    fn observe_before<'a>(&'a self, reader: Reader<'a>) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            let queried = call.facts.get(Fact::Issue).iter().zip(call.facts.get(Fact::Groups));
+            let mut issues: Vec<_> =
+                queried.map(|(issue, groups)| (issue.clone(), groups.as_str(), ReadKind::Recheck)).collect();
+            if !issues.is_empty() {
+                debug!(
+                    "counts as a probe, or a read after a rejection: gh sends the same query before an edit"
+                );
+            }
 
-        if let Some((issue, "labels")) = rest_issue(call)
-            && call.method == Method::GET
-        {
-            debug!("counts as a read of a part of the issue: the request gets its labels");
-            issues.push((issue, "labels", ReadKind::Read));
-        }
-        observe_issues(reader, issues).await
+            if let Some((issue, "labels")) = rest_issue(call)
+                && call.method == Method::GET
+            {
+                debug!("counts as a read of a part of the issue: the request gets its labels");
+                issues.push((issue, "labels", ReadKind::Read));
+            }
+            observe_issues(reader, issues).await
+        })
     }
 
-    async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
-        let call = reader.call();
-        if is_graphql(call) {
-            let mut observations = observe_branch(reader, response).await?;
-            for collection in call.facts.get(Fact::Listed) {
-                observations.push(observe_listing(call, collection)?);
-            }
-            return Ok(observations);
-        }
-
-        let mut observations = routes::observe(reader, response).await?;
-        if let Some((issue, "")) = rest_issue(call)
-            && response.status.as_u16() < 400
-            && let Some(observation) = observations.first_mut()
-        {
-            observation.state = match issue::fields_of(&json_of(response)) {
-                Some(fields) => fields.state(),
-                None => {
-                    debug!("reads the state separately: the response does not have the whole issue");
-                    read_issue(reader, &issue).await?.object.state
+    fn observe<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            if is_graphql(call) {
+                let mut observations = observe_branch(reader, response).await?;
+                for collection in call.facts.get(Fact::Listed) {
+                    observations.push(observe_listing(call, collection)?);
                 }
-            };
-        }
+                return Ok(observations);
+            }
 
-        if let ([repository], [object]) = (call.facts.get(Fact::Repository), call.facts.get(Fact::Object))
-            && matches!(object.strip_prefix(repository), Some("/issues" | "/pulls"))
-        {
-            debug!("also counts as a listing of issues: the request lists issues or pull requests");
-            observations.push(observe_listing(call, &format!("{repository}/issues"))?);
-        }
-        if let Some((issue, "comments")) = rest_issue(call) {
-            debug!("also counts as a listing of comments: the request lists those of one issue");
-            observations.push(observe_listing(call, &queries::comments_of(&issue))?);
-        }
-        Ok(observations)
+            let mut observations = routes::observe(reader, response).await?;
+            if let Some((issue, "")) = rest_issue(call)
+                && response.status.as_u16() < 400
+                && let Some(observation) = observations.first_mut()
+            {
+                observation.state = match issue::fields_of(&json_of(response)) {
+                    Some(fields) => fields.state(),
+                    None => {
+                        debug!("reads the state separately: the response does not have the whole issue");
+                        read_issue(reader, &issue).await?.object.state
+                    }
+                };
+            }
+
+            if let ([repository], [object]) = (call.facts.get(Fact::Repository), call.facts.get(Fact::Object))
+                && matches!(object.strip_prefix(repository), Some("/issues" | "/pulls"))
+            {
+                debug!("also counts as a listing of issues: the request lists issues or pull requests");
+                observations.push(observe_listing(call, &format!("{repository}/issues"))?);
+            }
+            if let Some((issue, "comments")) = rest_issue(call) {
+                debug!("also counts as a listing of comments: the request lists those of one issue");
+                observations.push(observe_listing(call, &queries::comments_of(&issue))?);
+            }
+            Ok(observations)
+        })
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -296,62 +305,72 @@ impl Model for Github {
         Ok(crate::check::Reach { needs_lookup: review::needs_lookup(call, &targets), targets })
     }
 
-    async fn review(
-        &self,
-        reader: Reader<'_>,
+    fn review<'a>(
+        &'a self,
+        reader: Reader<'a>,
         depth: ringfence_protocol::gateway::ReviewDepth,
-    ) -> Result<crate::check::Review, Problem> {
-        review::review_write(reader, depth).await
+    ) -> BoxFuture<'a, Result<crate::check::Review, Problem>> {
+        Box::pin(review::review_write(reader, depth))
     }
 
-    async fn inspect(&self, reader: Reader<'_>, request: &InspectionRequest) -> Result<Vec<Found>, Problem> {
-        let mut all = Vec::new();
-        for (position, (issue, edits)) in (0..).zip(edits(reader.call())) {
-            if !request.objects.contains(&position) {
-                continue;
-            }
+    fn inspect<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        request: &'a InspectionRequest,
+    ) -> BoxFuture<'a, Result<Vec<Found>, Problem>> {
+        Box::pin(async move {
+            let mut all = Vec::new();
+            for (position, (issue, edits)) in (0..).zip(edits(reader.call())) {
+                if !request.objects.contains(&position) {
+                    continue;
+                }
 
-            let mut found = read_issue(reader, &issue).await?;
-            found.object.position = position;
-            if let Some(current) = &found.fields {
-                found.object.altered = Some(current.difference(&issue::apply_all(&edits, current)));
+                let mut found = read_issue(reader, &issue).await?;
+                found.object.position = position;
+                if let Some(current) = &found.fields {
+                    found.object.altered = Some(current.difference(&issue::apply_all(&edits, current)));
+                }
+                all.push(found);
             }
-            all.push(found);
-        }
-        Ok(all)
+            Ok(all)
+        })
     }
 
-    async fn written(
-        &self,
-        reader: Reader<'_>,
-        before: Option<&Found>,
-        response: &Buffered,
-    ) -> WrittenObjects {
-        let [(issue, edits)] = &edits(reader.call())[..] else {
-            return WrittenObjects {
-                probes: probe_created(reader, response).await.into_iter().collect(),
-                ..WrittenObjects::default()
+    fn written<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        before: Option<&'a Found>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, WrittenObjects> {
+        Box::pin(async move {
+            let [(issue, edits)] = &edits(reader.call())[..] else {
+                return WrittenObjects {
+                    probes: probe_created(reader, response).await.into_iter().collect(),
+                    ..WrittenObjects::default()
+                };
             };
-        };
 
-        let before = before.and_then(|found| found.fields.as_ref());
-        let mut after = issue::fields_of(&json_of(response));
-        if after.is_none() && self.is_checked(reader.call()) {
-            debug!("reads the result separately: the response does not have the whole issue");
-            after = read_issue(reader, issue).await.ok().and_then(|found| found.fields);
-        }
+            let before = before.and_then(|found| found.fields.as_ref());
+            let mut after = issue::fields_of(&json_of(response));
+            if after.is_none() && self.is_checked(reader.call()) {
+                debug!("reads the result separately: the response does not have the whole issue");
+                after = read_issue(reader, issue).await.ok().and_then(|found| found.fields);
+            }
 
-        // An outside writer may have changed other fields between the two states.
-        let is_own = |field: &String| edits.iter().any(|edit| issue::touches(edit, field));
-        let altered = match before.zip(after.as_ref()) {
-            Some((before, after)) => Some(before.difference(after).into_iter().filter(is_own).collect()),
-            None => edits.iter().map(issue::named_fields).collect::<Option<Vec<_>>>().map(|all| all.concat()),
-        };
-        WrittenObjects {
-            states: after.iter().map(Fields::state).collect(),
-            altered,
-            ..WrittenObjects::default()
-        }
+            // An outside writer may have changed other fields between the two states.
+            let is_own = |field: &String| edits.iter().any(|edit| issue::touches(edit, field));
+            let altered = match before.zip(after.as_ref()) {
+                Some((before, after)) => Some(before.difference(after).into_iter().filter(is_own).collect()),
+                None => {
+                    edits.iter().map(issue::named_fields).collect::<Option<Vec<_>>>().map(|all| all.concat())
+                }
+            };
+            WrittenObjects {
+                states: after.iter().map(Fields::state).collect(),
+                altered,
+                ..WrittenObjects::default()
+            }
+        })
     }
 
     /// GitHub compares the `sha` of a file, and merges a pull request once.
@@ -359,47 +378,56 @@ impl Model for Github {
         call.facts.has(Fact::Versioned) || (call.facts.has(Fact::Merge) && call.method == Method::PUT)
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
-        let call = reader.call();
-        let all = edits(call);
-        let [(issue, edits)] = &all[..] else {
-            debug!(issues = all.len(), "the lost write stays open: it does not edit exactly one issue");
-            return Ok(Landing::Open);
-        };
-        let Some(before) = first.before.as_ref().and_then(|found| found.fields.as_ref()) else {
-            debug!("the lost write stays open: the earlier state of the issue is unknown");
-            return Ok(Landing::Open);
-        };
-        let Some(current) = read_issue(reader, issue).await?.fields else {
-            debug!("the lost write stays open: the current state of the issue is unknown");
-            return Ok(Landing::Open);
-        };
+    fn landing<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        first: &'a FirstSend,
+    ) -> BoxFuture<'a, Result<Landing, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            let all = edits(call);
+            let [(issue, edits)] = &all[..] else {
+                debug!(issues = all.len(), "the lost write stays open: it does not edit exactly one issue");
+                return Ok(Landing::Open);
+            };
+            let Some(before) = first.before.as_ref().and_then(|found| found.fields.as_ref()) else {
+                debug!("the lost write stays open: the earlier state of the issue is unknown");
+                return Ok(Landing::Open);
+            };
+            let Some(current) = read_issue(reader, issue).await?.fields else {
+                debug!("the lost write stays open: the current state of the issue is unknown");
+                return Ok(Landing::Open);
+            };
 
-        let is_edited = |field: &String| edits.iter().any(|edit| issue::touches(edit, field));
-        if !before.difference(&current).iter().any(is_edited) {
-            debug!("the lost write stays open: none of its fields has changed");
-            return Ok(Landing::Open);
-        }
+            let is_edited = |field: &String| edits.iter().any(|edit| issue::touches(edit, field));
+            if !before.difference(&current).iter().any(is_edited) {
+                debug!("the lost write stays open: none of its fields has changed");
+                return Ok(Landing::Open);
+            }
 
-        // The issue has the write's result if applying the edits again would change nothing.
-        if issue::apply_all(edits, &current) != current {
-            debug!("the lost write is superseded: its fields have changed, but not to its known result");
-            return Ok(Landing::Superseded);
-        }
+            // The issue has the write's result if applying the edits again would change nothing.
+            if issue::apply_all(edits, &current) != current {
+                debug!("the lost write is superseded: its fields have changed, but not to its known result");
+                return Ok(Landing::Superseded);
+            }
 
-        // A PATCH returns its object, so a GET of the same path can stand in for the response.
-        if call.method != Method::PATCH {
-            debug!("the lost write has arrived, but only another send can get its response");
-            return Ok(Landing::Arrived);
-        }
-        let response = reader.read(Method::GET, call.path(), accept_json()).await?;
-        if !response.status.is_success() {
-            debug!(status = response.status.as_u16(), "the lost write has arrived, but reading it failed");
-            return Ok(Landing::Arrived);
-        }
+            // A PATCH returns its object, so a GET of the same path can stand in for the response.
+            if call.method != Method::PATCH {
+                debug!("the lost write has arrived, but only another send can get its response");
+                return Ok(Landing::Arrived);
+            }
+            let response = reader.read(Method::GET, call.path(), accept_json()).await?;
+            if !response.status.is_success() {
+                debug!(
+                    status = response.status.as_u16(),
+                    "the lost write has arrived, but reading it failed"
+                );
+                return Ok(Landing::Arrived);
+            }
 
-        debug!("the lost write has landed: the issue has gained its result");
-        Ok(Landing::Landed(response))
+            debug!("the lost write has landed: the issue has gained its result");
+            Ok(Landing::Landed(response))
+        })
     }
 
     fn read_command(&self, call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {

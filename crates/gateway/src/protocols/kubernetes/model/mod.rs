@@ -22,7 +22,7 @@ use crate::{
     config::Route, protocols::kubernetes::facts::Target, request::Call, response::Buffered, spool::Payload,
     syntax::headers::set,
 };
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use http::Method;
 use object::fields_of;
 use ringfence_protocol::{
@@ -181,7 +181,6 @@ async fn predict_altered_fields(
     Ok(Some(altered))
 }
 
-#[async_trait]
 impl Model for Kubernetes {
     fn is_checked(&self, call: &Call<'_>) -> bool {
         if !routes_allow_check(call) {
@@ -203,12 +202,16 @@ impl Model for Kubernetes {
         reads::needs_body(call)
     }
 
-    async fn observe_before(&self, reader: Reader<'_>) -> Result<Vec<Observation>, Problem> {
-        reads::observe_scale(reader).await
+    fn observe_before<'a>(&'a self, reader: Reader<'a>) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(reads::observe_scale(reader))
     }
 
-    async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
-        reads::observe(reader.call(), response)
+    fn observe<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(async move { reads::observe(reader.call(), response) })
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -254,14 +257,20 @@ impl Model for Kubernetes {
         }
     }
 
-    async fn inspect(&self, reader: Reader<'_>, request: &InspectionRequest) -> Result<Vec<Found>, Problem> {
-        let mut found = read_object(reader).await?;
-        if request.depth == InspectionDepth::Effect
-            && let Some(current) = &found.fields
-        {
-            found.object.altered = predict_altered_fields(reader, current).await?;
-        }
-        Ok(vec![found])
+    fn inspect<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        request: &'a InspectionRequest,
+    ) -> BoxFuture<'a, Result<Vec<Found>, Problem>> {
+        Box::pin(async move {
+            let mut found = read_object(reader).await?;
+            if request.depth == InspectionDepth::Effect
+                && let Some(current) = &found.fields
+            {
+                found.object.altered = predict_altered_fields(reader, current).await?;
+            }
+            Ok(vec![found])
+        })
     }
 
     fn reach(&self, call: &Call<'_>) -> Result<crate::check::Reach, Problem> {
@@ -269,12 +278,12 @@ impl Model for Kubernetes {
         Ok(crate::check::Reach { targets: preview::targets(call, needs_lookup)?, needs_lookup })
     }
 
-    async fn review(
-        &self,
-        reader: Reader<'_>,
+    fn review<'a>(
+        &'a self,
+        reader: Reader<'a>,
         depth: ringfence_protocol::gateway::ReviewDepth,
-    ) -> Result<crate::check::Review, Problem> {
-        preview::review_write(reader, depth).await
+    ) -> BoxFuture<'a, Result<crate::check::Review, Problem>> {
+        Box::pin(preview::review_write(reader, depth))
     }
 
     fn pinned<'a>(&self, call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
@@ -309,59 +318,65 @@ impl Model for Kubernetes {
         inspection.pin.as_ref().is_some_and(|pin| self.pinned(call, pin).is_some())
     }
 
-    async fn written(
-        &self,
-        reader: Reader<'_>,
-        before: Option<&Found>,
-        response: &Buffered,
-    ) -> WrittenObjects {
-        let call = reader.call();
-        if call.route.creates
-            && let Some(mut target) = call.facts.parsed::<Target>().cloned()
-        {
-            target.name = json_of(response)["metadata"]["name"].as_str().map(str::to_owned);
-            return crate::check::created(
-                target.name.as_ref().and_then(|_| call.resource_with("object", &target.id()).ok()),
-            );
-        }
-        if !self.is_checked(call) {
-            return WrittenObjects::default();
-        }
-
-        if call.method == Method::DELETE {
-            // The server returns the object instead of a `Status` if it may still be terminating.
-            if json_of(response)["kind"] != "Status" {
-                debug!("the state after the deletion is unknown: the object may still be terminating");
+    fn written<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        before: Option<&'a Found>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, WrittenObjects> {
+        Box::pin(async move {
+            let call = reader.call();
+            if call.route.creates
+                && let Some(mut target) = call.facts.parsed::<Target>().cloned()
+            {
+                target.name = json_of(response)["metadata"]["name"].as_str().map(str::to_owned);
+                return crate::check::created(
+                    target.name.as_ref().and_then(|_| call.resource_with("object", &target.id()).ok()),
+                );
+            }
+            if !self.is_checked(call) {
                 return WrittenObjects::default();
             }
-            return WrittenObjects { states: vec![ObjectState::Missing], ..WrittenObjects::default() };
-        }
 
-        let before = before.and_then(|found| found.fields.as_ref());
-        let mut after = fields_of(&json_of(response));
-        // The response can be a `Scale`, or protobuf as for `kubectl create deployment`.
-        if after.is_none() && (before.is_some() || verb(call) == Some("create")) {
-            after = read_object(reader).await.ok().and_then(|found| found.fields);
-        }
-        if after.is_none() {
-            debug!("the state after the write is unknown: the server returned no whole object in json");
-        }
+            if call.method == Method::DELETE {
+                // The server returns the object instead of a `Status` if it may still be terminating.
+                if json_of(response)["kind"] != "Status" {
+                    debug!("the state after the deletion is unknown: the object may still be terminating");
+                    return WrittenObjects::default();
+                }
+                return WrittenObjects { states: vec![ObjectState::Missing], ..WrittenObjects::default() };
+            }
 
-        let altered = match (before, &after) {
-            (Some(before), Some(after)) => Some(before.difference(after)),
-            // A write of the scale can alter only one field.
-            _ if subresource(call) == Some("scale") => Some(vec![REPLICAS.to_owned()]),
-            _ => None,
-        };
-        WrittenObjects {
-            states: after.iter().map(Fields::state).collect(),
-            altered,
-            ..WrittenObjects::default()
-        }
+            let before = before.and_then(|found| found.fields.as_ref());
+            let mut after = fields_of(&json_of(response));
+            // The response can be a `Scale`, or protobuf as for `kubectl create deployment`.
+            if after.is_none() && (before.is_some() || verb(call) == Some("create")) {
+                after = read_object(reader).await.ok().and_then(|found| found.fields);
+            }
+            if after.is_none() {
+                debug!("the state after the write is unknown: the server returned no whole object in json");
+            }
+
+            let altered = match (before, &after) {
+                (Some(before), Some(after)) => Some(before.difference(after)),
+                // A write of the scale can alter only one field.
+                _ if subresource(call) == Some("scale") => Some(vec![REPLICAS.to_owned()]),
+                _ => None,
+            };
+            WrittenObjects {
+                states: after.iter().map(Fields::state).collect(),
+                altered,
+                ..WrittenObjects::default()
+            }
+        })
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
-        landing::confirm_write(reader, first).await
+    fn landing<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        first: &'a FirstSend,
+    ) -> BoxFuture<'a, Result<Landing, Problem>> {
+        Box::pin(landing::confirm_write(reader, first))
     }
 
     /// A version or a UID never recurs.

@@ -22,7 +22,7 @@ use crate::{
     spool::Payload,
     syntax::headers::is_listed,
 };
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use http::Method;
 use ringfence_protocol::{
     Problem,
@@ -146,7 +146,6 @@ fn remove_allocations(spec: &mut Value) {
     fields.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten().for_each(remove_allocations);
 }
 
-#[async_trait]
 impl Undoable for Kubernetes {
     fn merges(&self) -> bool {
         true
@@ -158,66 +157,81 @@ impl Undoable for Kubernetes {
         matches!(subresource(call), None | Some("scale")).then_some(vec![locate(call, target)?])
     }
 
-    async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        let response = reader.read(Method::GET, &object.target, accept_json()).await?;
-        Ok(if is_missing(response.status) {
-            Some(Snapshot::default())
-        } else {
-            snapshot_of(json_of(&response))
+    fn read<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        Box::pin(async move {
+            let response = reader.read(Method::GET, &object.target, accept_json()).await?;
+            Ok(if is_missing(response.status) {
+                Some(Snapshot::default())
+            } else {
+                snapshot_of(json_of(&response))
+            })
         })
     }
 
-    async fn read_before(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        // A create succeeds only if the object is missing.
-        if reader.call().method == Method::POST {
-            return Ok(Some(Snapshot::default()));
-        }
-        let Some(mut state) = self.read(reader, object).await?.filter(|state| !is_terminating(state)) else {
-            return Ok(None);
-        };
+    fn read_before<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        Box::pin(async move {
+            // A create succeeds only if the object is missing.
+            if reader.call().method == Method::POST {
+                return Ok(Some(Snapshot::default()));
+            }
+            let Some(mut state) = self.read(reader, object).await?.filter(|state| !is_terminating(state))
+            else {
+                return Ok(None);
+            };
 
-        let entries = items(&state.document["metadata"]["managedFields"]);
-        state.managers = entries.filter(|entry| entry["subresource"] != "status").cloned().collect();
-        if reader.call().method == Method::DELETE
-            && has_own_endpoints(reader, object, &state.document).await?
-        {
-            state.lost = Some("its Endpoints, which no selector makes again");
-        }
-        Ok(Some(state))
+            let entries = items(&state.document["metadata"]["managedFields"]);
+            state.managers = entries.filter(|entry| entry["subresource"] != "status").cloned().collect();
+            if reader.call().method == Method::DELETE
+                && has_own_endpoints(reader, object, &state.document).await?
+            {
+                state.lost = Some("its Endpoints, which no selector makes again");
+            }
+            Ok(Some(state))
+        })
     }
 
-    async fn state_after(
-        &self,
-        reader: Reader<'_>,
-        data: &mut ChangeData,
-        response: &Buffered,
-    ) -> Option<Snapshot> {
-        let (call, returned) = (reader.call(), json_of(response));
-        if call.method == Method::DELETE {
-            return Some(Snapshot::default());
-        }
-        if call.route.creates {
-            let mut target = call.facts.parsed::<Target>()?.clone();
-            target.name = Some(returned["metadata"]["name"].as_str()?.to_owned());
-            data.object = locate(call, &target)?;
-        }
+    fn state_after<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        data: &'a mut ChangeData,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Option<Snapshot>> {
+        Box::pin(async move {
+            let (call, returned) = (reader.call(), json_of(response));
+            if call.method == Method::DELETE {
+                return Some(Snapshot::default());
+            }
+            if call.route.creates {
+                let mut target = call.facts.parsed::<Target>()?.clone();
+                target.name = Some(returned["metadata"]["name"].as_str()?.to_owned());
+                data.object = locate(call, &target)?;
+            }
 
-        // A `Scale` omits a count of zero.
-        if returned["kind"] == "Scale" && data.before.document["spec"]["replicas"].is_number() {
-            let mut scaled = data.before.document.clone();
-            scaled["spec"]["replicas"] = returned["spec"]["replicas"].as_u64().unwrap_or(0).into();
-            return snapshot_of(scaled);
-        }
+            // A `Scale` omits a count of zero.
+            if returned["kind"] == "Scale" && data.before.document["spec"]["replicas"].is_number() {
+                let mut scaled = data.before.document.clone();
+                scaled["spec"]["replicas"] = returned["spec"]["replicas"].as_u64().unwrap_or(0).into();
+                return snapshot_of(scaled);
+            }
 
-        // A response in protobuf takes another read.
-        let after = match snapshot_of(returned) {
-            Some(after) => after,
-            None => self.read(reader, &data.object).await.ok()??,
-        };
-        let is_same_object = data.before.is_missing() || data.before.pin == after.pin;
-        let is_unaltered = after.validators == data.before.validators;
-        (is_same_object && (is_unaltered || !has_second_writer(&data.before.document, &after.document)))
-            .then_some(after)
+            // A response in protobuf takes another read.
+            let after = match snapshot_of(returned) {
+                Some(after) => after,
+                None => self.read(reader, &data.object).await.ok()??,
+            };
+            let is_same_object = data.before.is_missing() || data.before.pin == after.pin;
+            let is_unaltered = after.validators == data.before.validators;
+            (is_same_object && (is_unaltered || !has_second_writer(&data.before.document, &after.document)))
+                .then_some(after)
+        })
     }
 
     fn describe(&self, call: &Call<'_>, data: &ChangeData, change: &mut RecordedChange) {
@@ -275,14 +289,16 @@ impl Undoable for Kubernetes {
     }
 
     /// Helm keeps the values of each revision in a Secret, from which its next upgrade would bring the bad ones back.
-    async fn command(&self, _reader: Reader<'_>, states: &States) -> Option<String> {
-        let metadata = &states.current.document["metadata"];
-        let [owner, status, release, revision] =
-            ["owner", "status", "name", "version"].map(|it| text(&metadata["labels"][it]));
-        if owner != "helm" || status != "superseded" || states.before.is_missing() {
-            return None;
-        }
-        shlex::try_join(["helm", "rollback", release, revision, "-n", text(&metadata["namespace"])]).ok()
+    fn command<'a>(&'a self, _reader: Reader<'a>, states: &'a States) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            let metadata = &states.current.document["metadata"];
+            let [owner, status, release, revision] =
+                ["owner", "status", "name", "version"].map(|it| text(&metadata["labels"][it]));
+            if owner != "helm" || status != "superseded" || states.before.is_missing() {
+                return None;
+            }
+            shlex::try_join(["helm", "rollback", release, revision, "-n", text(&metadata["namespace"])]).ok()
+        })
     }
 
     fn relations(&self, states: &States, goal: Option<&Snapshot>) -> Option<Relations> {
@@ -311,48 +327,50 @@ impl Undoable for Kubernetes {
         })
     }
 
-    async fn dry_run(
-        &self,
-        reader: Reader<'_>,
-        states: &States,
-        write: &Reverting,
-    ) -> Result<DryRun, Problem> {
-        let mut body: Value = serde_json::from_slice(&write.body).unwrap_or_default();
-        let missing = dependencies::missing(reader, &body, &states.current.document).await?;
+    fn dry_run<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        states: &'a States,
+        write: &'a Reverting,
+    ) -> BoxFuture<'a, Result<DryRun, Problem>> {
+        Box::pin(async move {
+            let mut body: Value = serde_json::from_slice(&write.body).unwrap_or_default();
+            let missing = dependencies::missing(reader, &body, &states.current.document).await?;
 
-        // The server ignores the query of a deletion that has a body.
-        let target = if write.method == Method::DELETE {
-            body = json!({"dryRun": ["All"]});
-            format!("{}?dryRun=All", write.target)
-        } else {
-            format!("{}&dryRun=All", write.target)
-        };
-        let mut rejection = rejection_of(reader, write, &target, &body).await?;
+            // The server ignores the query of a deletion that has a body.
+            let target = if write.method == Method::DELETE {
+                body = json!({"dryRun": ["All"]});
+                format!("{}?dryRun=All", write.target)
+            } else {
+                format!("{}&dryRun=All", write.target)
+            };
+            let mut rejection = rejection_of(reader, write, &target, &body).await?;
 
-        // The server allocates ports and addresses before admission, so a conflict hides any other rejection.
-        if rejection.as_ref().is_some_and(|message| message.contains(ALLOCATED)) {
-            remove_allocations(&mut body["spec"]);
-            rejection = rejection_of(reader, write, &target, &body).await?.or(rejection);
-        }
+            // The server allocates ports and addresses before admission, so a conflict hides any other rejection.
+            if rejection.as_ref().is_some_and(|message| message.contains(ALLOCATED)) {
+                remove_allocations(&mut body["spec"]);
+                rejection = rejection_of(reader, write, &target, &body).await?.or(rejection);
+            }
 
-        let says = |text| rejection.as_ref().is_some_and(|message| message.contains(text));
-        Ok(DryRun {
-            needs_room: says("exceeded quota") || says("failed calling webhook"),
-            needs_claim: says(ALLOCATED),
-            is_invalid: says(" is invalid: "),
-            rejection: rejection
-                .map(|message| format!("{:.400}", reader.context.secrets.mask().text(&message))),
-            missing,
+            let says = |text| rejection.as_ref().is_some_and(|message| message.contains(text));
+            Ok(DryRun {
+                needs_room: says("exceeded quota") || says("failed calling webhook"),
+                needs_claim: says(ALLOCATED),
+                is_invalid: says(" is invalid: "),
+                rejection: rejection
+                    .map(|message| format!("{:.400}", reader.context.secrets.mask().text(&message))),
+                missing,
+            })
         })
     }
 
-    async fn dependents(
-        &self,
-        reader: Reader<'_>,
-        deleted: &[&Relations],
-        own: &BTreeSet<&str>,
-    ) -> Result<Vec<Option<String>>, Problem> {
-        dependencies::dependents(reader, deleted, own).await
+    fn dependents<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        deleted: &'a [&'a Relations],
+        own: &'a BTreeSet<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<Option<String>>, Problem>> {
+        Box::pin(dependencies::dependents(reader, deleted, own))
     }
 
     fn follow_up(&self, states: &States) -> Option<Reverting> {
@@ -366,49 +384,51 @@ impl Undoable for Kubernetes {
         ))
     }
 
-    async fn revert(
-        &self,
-        reader: Reader<'_>,
-        states: &States,
-        goal: &mut Snapshot,
-    ) -> Result<Result<Reverting, String>, Problem> {
-        let (path, current) = (&states.object.target, &states.current);
-        let metadata = &current.document["metadata"];
-        let (method, target, body) = match (manifest(goal), manifest(current)) {
-            _ if is_terminating(current) => {
-                return Ok(Err("it is still terminating; undo it once it is gone".into()));
-            }
-            _ if goal.is_missing() => {
-                let preconditions =
-                    json!({"uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"]});
-                (
-                    Method::DELETE,
-                    path.clone(),
-                    Some(json!({"preconditions": preconditions, "propagationPolicy": "Background"})),
-                )
-            }
-            (Some(wanted), Some(present)) if makes_policy_destructive(&wanted, &present) => {
-                return Ok(Err(
-                    "its earlier reclaim policy can erase a volume's data, so an undo never restores that"
-                        .into(),
-                ));
-            }
-            (wanted, None) => (
-                Method::POST,
-                format!("{}?fieldManager={UNDO_MANAGER}", path.rsplit_once('/').unwrap_or_default().0),
-                wanted,
-            ),
-            // The document keeps what the server maintains, including the UID and the version that pin the write.
-            (wanted, Some(present)) => {
-                let body = wanted.and_then(|wanted| merge::revert(&wanted, &present, &current.document));
-                (Method::PUT, format!("{path}?fieldManager={UNDO_MANAGER}"), body)
-            }
-        };
+    fn revert<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        states: &'a States,
+        goal: &'a mut Snapshot,
+    ) -> BoxFuture<'a, Result<Result<Reverting, String>, Problem>> {
+        Box::pin(async move {
+            let (path, current) = (&states.object.target, &states.current);
+            let metadata = &current.document["metadata"];
+            let (method, target, body) = match (manifest(goal), manifest(current)) {
+                _ if is_terminating(current) => {
+                    return Ok(Err("it is still terminating; undo it once it is gone".into()));
+                }
+                _ if goal.is_missing() => {
+                    let preconditions =
+                        json!({"uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"]});
+                    (
+                        Method::DELETE,
+                        path.clone(),
+                        Some(json!({"preconditions": preconditions, "propagationPolicy": "Background"})),
+                    )
+                }
+                (Some(wanted), Some(present)) if makes_policy_destructive(&wanted, &present) => {
+                    return Ok(Err(
+                        "its earlier reclaim policy can erase a volume's data, so an undo never restores that"
+                            .into(),
+                    ));
+                }
+                (wanted, None) => (
+                    Method::POST,
+                    format!("{}?fieldManager={UNDO_MANAGER}", path.rsplit_once('/').unwrap_or_default().0),
+                    wanted,
+                ),
+                // The document keeps what the server maintains, including the UID and the version that pin the write.
+                (wanted, Some(present)) => {
+                    let body = wanted.and_then(|wanted| merge::revert(&wanted, &present, &current.document));
+                    (Method::PUT, format!("{path}?fieldManager={UNDO_MANAGER}"), body)
+                }
+            };
 
-        let Some(mut body) = body else {
-            return Ok(Err("a controller has since changed the same fields".into()));
-        };
-        dependencies::relink_owners(reader, &mut body, &current.document).await?;
-        Ok(Ok(json_write(method, target, &body)))
+            let Some(mut body) = body else {
+                return Ok(Err("a controller has since changed the same fields".into()));
+            };
+            dependencies::relink_owners(reader, &mut body, &current.document).await?;
+            Ok(Ok(json_write(method, target, &body)))
+        })
     }
 }

@@ -21,7 +21,7 @@ use crate::{
         headers::{is_listed, set},
     },
 };
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method, StatusCode};
 use landing::{confirm_completion, confirm_copy};
@@ -288,7 +288,6 @@ fn state_after_write(call: &Call<'_>, before: Option<&Found>, response: &Buffere
     ObjectState::Missing
 }
 
-#[async_trait]
 impl Model for S3 {
     fn is_checked(&self, call: &Call<'_>) -> bool {
         if !call.route.checks_stale_reads() {
@@ -313,31 +312,37 @@ impl Model for S3 {
         call.method.is_safe() && replaces_content(call)
     }
 
-    async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
-        let call = reader.call();
-        let Some(key) = bucket_and_key(call).1 else {
-            return Ok(observe_bucket(call, response).into_iter().collect());
-        };
-        if !call.method.is_safe() {
-            debug!("counts at most as a probe of its copy source: the request does not get the object");
-            return Ok(probe_sources(call, response));
-        }
-        if !has_content(&key) && setting(call).is_none() {
-            debug!("counts as nothing: the key is a folder marker or a delta checkpoint");
-            return Ok(Vec::new());
-        }
-        if call.facts.has(Fact::Upload) {
-            debug!("counts as nothing: the request is for an unfinished upload");
-            return Ok(Vec::new());
-        }
+    fn observe<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Result<Vec<Observation>, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            let Some(key) = bucket_and_key(call).1 else {
+                return Ok(observe_bucket(call, response).into_iter().collect());
+            };
+            if !call.method.is_safe() {
+                debug!("counts at most as a probe of its copy source: the request does not get the object");
+                return Ok(probe_sources(call, response));
+            }
+            if !has_content(&key) && setting(call).is_none() {
+                debug!("counts as nothing: the key is a folder marker or a delta checkpoint");
+                return Ok(Vec::new());
+            }
+            if call.facts.has(Fact::Upload) {
+                debug!("counts as nothing: the request is for an unfinished upload");
+                return Ok(Vec::new());
+            }
 
-        let (mut kind, state) = classify_read(reader, response).await?;
-        if kind == ReadKind::Read && reloads_state(call) {
-            debug!("counts as a reload: the client keeps no earlier read result of its state");
-            kind = ReadKind::Reload;
-        }
-        let object = Observation::new(resource_of(call, "key", &key)?, kind, state);
-        Ok([object].into_iter().chain(observe_setting(call, response)).collect())
+            let (mut kind, state) = classify_read(reader, response).await?;
+            if kind == ReadKind::Read && reloads_state(call) {
+                debug!("counts as a reload: the client keeps no earlier read result of its state");
+                kind = ReadKind::Reload;
+            }
+            let object = Observation::new(resource_of(call, "key", &key)?, kind, state);
+            Ok([object].into_iter().chain(observe_setting(call, response)).collect())
+        })
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -370,60 +375,75 @@ impl Model for S3 {
         Ok(Reach { targets, needs_lookup: false })
     }
 
-    async fn inspect(&self, reader: Reader<'_>, request: &InspectionRequest) -> Result<Vec<Found>, Problem> {
-        let objects = written_objects(reader.call())?;
-        let last = u16::try_from(objects.len()).unwrap_or(u16::MAX);
-        let wanted = (0..).zip(objects).filter(|(position, _)| request.objects.contains(position));
-        let read = |(position, object): (u16, Object)| async move {
-            let found = etag::found(position, &head_object(reader, &object.path).await?);
-            Ok::<_, Problem>(Found { pin: found.pin.filter(|_| replaces_content(reader.call())), ..found })
-        };
+    fn inspect<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        request: &'a InspectionRequest,
+    ) -> BoxFuture<'a, Result<Vec<Found>, Problem>> {
+        Box::pin(async move {
+            let objects = written_objects(reader.call())?;
+            let last = u16::try_from(objects.len()).unwrap_or(u16::MAX);
+            let wanted = (0..).zip(objects).filter(|(position, _)| request.objects.contains(position));
+            let read = |(position, object): (u16, Object)| async move {
+                let found = etag::found(position, &head_object(reader, &object.path).await?);
+                Ok::<_, Problem>(Found {
+                    pin: found.pin.filter(|_| replaces_content(reader.call())),
+                    ..found
+                })
+            };
 
-        let mut found: Vec<_> = stream::iter(wanted.collect::<Vec<_>>())
-            .map(read)
-            .buffered(MAX_CONCURRENT_READS)
-            .try_collect()
-            .await?;
+            let mut found: Vec<_> = stream::iter(wanted.collect::<Vec<_>>())
+                .map(read)
+                .buffered(MAX_CONCURRENT_READS)
+                .try_collect()
+                .await?;
 
-        if request.objects.contains(&last) && settings::resource(reader.call()).is_some() {
-            let object = settings::inspect(reader, last).await?;
-            found.push(Found { object, ..Found::default() });
-        }
-        Ok(found)
+            if request.objects.contains(&last) && settings::resource(reader.call()).is_some() {
+                let object = settings::inspect(reader, last).await?;
+                found.push(Found { object, ..Found::default() });
+            }
+            Ok(found)
+        })
     }
 
-    async fn review(&self, reader: Reader<'_>, _depth: ReviewDepth) -> Result<Review, Problem> {
-        let call = reader.call();
-        let is_setting = setting(call).is_some() && call.method != Method::POST;
-        if !self.is_checked(call) || !(is_setting || replaces_content(call)) {
-            return Ok(Review::default());
-        }
+    fn review<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        _depth: ReviewDepth,
+    ) -> BoxFuture<'a, Result<Review, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            let is_setting = setting(call).is_some() && call.method != Method::POST;
+            if !self.is_checked(call) || !(is_setting || replaces_content(call)) {
+                return Ok(Review::default());
+            }
 
-        let target = if is_setting { &call.target } else { call.path() };
-        let (before, tag) = Content::read(reader, target, read_headers(call)).await?;
-        let after = if call.facts.has(Fact::Upload) {
-            // The body of a completion only lists the parts.
-            Content::Unknown
-        } else if call.headers.contains_key(COPY_SOURCE) {
-            Content::read(reader, &source_path(call), HeaderMap::new()).await?.0
-        } else {
-            Content::of_request(reader)
-        };
-        let review = Review::of_content(reader, &before, &after);
+            let target = if is_setting { &call.target } else { call.path() };
+            let (before, tag) = Content::read(reader, target, read_headers(call)).await?;
+            let after = if call.facts.has(Fact::Upload) {
+                // The body of a completion only lists the parts.
+                Content::Unknown
+            } else if call.headers.contains_key(COPY_SOURCE) {
+                Content::read(reader, &source_path(call), HeaderMap::new()).await?.0
+            } else {
+                Content::of_request(reader)
+            };
+            let review = Review::of_content(reader, &before, &after);
 
-        // Deleting what is gone always passes, and the store enforces the client's own condition.
-        let is_free = matches!((before, after), (Content::Missing, Content::Missing))
-            || self.rules(call)?.kind == WriteKind::Conditional;
-        if is_free {
-            return Ok(Review { state: None, ..review });
-        }
+            // Deleting what is gone always passes, and the store enforces the client's own condition.
+            let is_free = matches!((before, after), (Content::Missing, Content::Missing))
+                || self.rules(call)?.kind == WriteKind::Conditional;
+            if is_free {
+                return Ok(Review { state: None, ..review });
+            }
 
-        // An `ETag` identifies the content of an object, but not its settings.
-        let state = match tag.as_deref() {
-            Some(tag) if !is_setting => Some(digest(tag)),
-            Some(_) | None => review.state,
-        };
-        Ok(Review { state, ..review })
+            // An `ETag` identifies the content of an object, but not its settings.
+            let state = match tag.as_deref() {
+                Some(tag) if !is_setting => Some(digest(tag)),
+                Some(_) | None => review.state,
+            };
+            Ok(Review { state, ..review })
+        })
     }
 
     fn pinned<'a>(&self, call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
@@ -440,30 +460,32 @@ impl Model for S3 {
         call.facts.has(Fact::Upload) && response.status == StatusCode::CONFLICT
     }
 
-    async fn written(
-        &self,
-        reader: Reader<'_>,
-        before: Option<&Found>,
-        response: &Buffered,
-    ) -> WrittenObjects {
-        let call = reader.call();
-        let state = state_after_write(call, before, response);
-        let mut states = vec![state.clone(); written_objects(call).map_or(0, |objects| objects.len())];
-        if settings::resource(call).is_some() && self.is_checked(call) {
-            // A store normalizes the document. If it still returns the old one, the run must read before its next write.
-            states.push(settings::read(reader).await.unwrap_or_default());
-        }
+    fn written<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        before: Option<&'a Found>,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, WrittenObjects> {
+        Box::pin(async move {
+            let call = reader.call();
+            let state = state_after_write(call, before, response);
+            let mut states = vec![state.clone(); written_objects(call).map_or(0, |objects| objects.len())];
+            if settings::resource(call).is_some() && self.is_checked(call) {
+                // A store normalizes the document. If it still returns the old one, the run must read before its next write.
+                states.push(settings::read(reader).await.unwrap_or_default());
+            }
 
-        let mut probes = probe_sources(call, response);
-        if replaces_content(call) {
-            probes.extend(
-                call.further_resources()
-                    .1
-                    .iter()
-                    .map(|source| Observation::new(source.clone(), ReadKind::Unchecked, state.clone())),
-            );
-        }
-        WrittenObjects { states, probes, ..WrittenObjects::default() }
+            let mut probes = probe_sources(call, response);
+            if replaces_content(call) {
+                probes.extend(
+                    call.further_resources()
+                        .1
+                        .iter()
+                        .map(|source| Observation::new(source.clone(), ReadKind::Unchecked, state.clone())),
+                );
+            }
+            WrittenObjects { states, probes, ..WrittenObjects::default() }
+        })
     }
 
     /// An upload can be completed only once.
@@ -471,26 +493,32 @@ impl Model for S3 {
         call.facts.has(Fact::Upload)
     }
 
-    async fn landing(&self, reader: Reader<'_>, first: &FirstSend) -> Result<Landing, Problem> {
-        let call = reader.call();
-        if !replaces_content(call) {
-            debug!("the lost write stays open: it does not replace the content of one key");
-            return Ok(Landing::Open);
-        }
+    fn landing<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        first: &'a FirstSend,
+    ) -> BoxFuture<'a, Result<Landing, Problem>> {
+        Box::pin(async move {
+            let call = reader.call();
+            if !replaces_content(call) {
+                debug!("the lost write stays open: it does not replace the content of one key");
+                return Ok(Landing::Open);
+            }
 
-        let current = head_object(reader, call.path()).await?;
-        if let ControlFlow::Break(landing) = etag::compare(call, first, &current) {
-            return Ok(landing);
-        }
+            let current = head_object(reader, call.path()).await?;
+            if let ControlFlow::Break(landing) = etag::compare(call, first, &current) {
+                return Ok(landing);
+            }
 
-        // The object has changed since the write was sent, but another writer may have changed it.
-        if let Some(upload_id) = call.parameter("uploadId") {
-            return confirm_completion(reader, &upload_id, &current).await;
-        }
-        if call.headers.contains_key(COPY_SOURCE) {
-            return confirm_copy(reader, &current).await;
-        }
-        etag::landing_of_put(reader, call.path(), read_headers(call)).await
+            // The object has changed since the write was sent, but another writer may have changed it.
+            if let Some(upload_id) = call.parameter("uploadId") {
+                return confirm_completion(reader, &upload_id, &current).await;
+            }
+            if call.headers.contains_key(COPY_SOURCE) {
+                return confirm_copy(reader, &current).await;
+            }
+            etag::landing_of_put(reader, call.path(), read_headers(call)).await
+        })
     }
 
     fn deletes_many(&self, call: &Call<'_>) -> bool {

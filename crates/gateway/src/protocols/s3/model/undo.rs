@@ -18,8 +18,8 @@ use crate::{
     response::Buffered,
     syntax::encoding::encode,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
 use ringfence_protocol::{
     Problem,
@@ -160,7 +160,6 @@ fn has_failed(result: &str, key: &str) -> Option<bool> {
     )
 }
 
-#[async_trait]
 impl Undoable for S3 {
     fn objects(&self, call: &Call<'_>) -> Option<Vec<Locator>> {
         // A deleted version is gone for good.
@@ -188,27 +187,41 @@ impl Undoable for S3 {
         deletes(call)
     }
 
-    async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        let (response, content) = fetch(reader, object, &object.target).await?;
-        Ok(snapshot_of(&response, content))
+    fn read<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        Box::pin(async move {
+            let (response, content) = fetch(reader, object, &object.target).await?;
+            Ok(snapshot_of(&response, content))
+        })
     }
 
-    async fn read_before(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        let mut state = self.read(reader, object).await?;
-        if sets_tags(reader.call()) {
-            let named = reader.call().parameter("versionId");
-            return Ok(state.filter(|state| named.is_none() || named.as_deref() == state.version.as_deref()));
-        }
-        if let Some(state) = state.as_mut().filter(|state| !state.is_missing()) {
-            state.lost =
-                match (state.has_other_parts && state.version.is_none(), has_acl(reader, object).await) {
-                    (true, true) => Some("its tags and its ACL"),
-                    (true, false) => Some("its tags"),
-                    (false, true) => Some("its ACL"),
-                    (false, false) => None,
-                };
-        }
-        Ok(state)
+    fn read_before<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        object: &'a Locator,
+    ) -> BoxFuture<'a, Result<Option<Snapshot>, Problem>> {
+        Box::pin(async move {
+            let mut state = self.read(reader, object).await?;
+            if sets_tags(reader.call()) {
+                let named = reader.call().parameter("versionId");
+                return Ok(
+                    state.filter(|state| named.is_none() || named.as_deref() == state.version.as_deref())
+                );
+            }
+            if let Some(state) = state.as_mut().filter(|state| !state.is_missing()) {
+                state.lost =
+                    match (state.has_other_parts && state.version.is_none(), has_acl(reader, object).await) {
+                        (true, true) => Some("its tags and its ACL"),
+                        (true, false) => Some("its tags"),
+                        (false, true) => Some("its ACL"),
+                        (false, false) => None,
+                    };
+            }
+            Ok(state)
+        })
     }
 
     fn stores_files(&self) -> bool {
@@ -219,50 +232,52 @@ impl Undoable for S3 {
         copies::note_part(call);
     }
 
-    async fn state_after(
-        &self,
-        reader: Reader<'_>,
-        data: &mut ChangeData,
-        response: &Buffered,
-    ) -> Option<Snapshot> {
-        let (call, version) = (reader.call(), version_of(response));
-        if sets_tags(call) {
-            return Some(Snapshot {
+    fn state_after<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        data: &'a mut ChangeData,
+        response: &'a Buffered,
+    ) -> BoxFuture<'a, Option<Snapshot>> {
+        Box::pin(async move {
+            let (call, version) = (reader.call(), version_of(response));
+            if sets_tags(call) {
+                return Some(Snapshot {
+                    modified_s: etag::seconds(&response.headers, "date"),
+                    sets_other_parts: true,
+                    has_other_parts: call.method == Method::PUT,
+                    ..data.before.clone()
+                });
+            }
+            let body = response.decompressed()?;
+            let body = String::from_utf8_lossy(&body);
+
+            // The object is older than the bucket's versioning, which has now kept it.
+            if version.is_some() && !data.before.is_missing() && data.before.content.is_none() {
+                data.before.version.get_or_insert_with(|| UNVERSIONED.into());
+            }
+            if deletes(call) {
+                return Some(if has_failed(&body, &data.object.name)? {
+                    data.before.clone()
+                } else {
+                    Snapshot::default()
+                });
+            }
+
+            let is_upload = call.method == Method::PUT && !call.headers.contains_key(COPY_SOURCE);
+            let tag = etag_in_result(&body).or_else(|| etag::tag_of(response).map(str::to_owned))?;
+            Some(Snapshot {
+                content: (is_upload && version.is_none())
+                    .then(|| Content::of_request(reader))
+                    .and_then(Content::into_bytes),
+                revision: revision_of(version.as_deref(), is_upload.then_some(&call.headers)),
+                version,
                 modified_s: etag::seconds(&response.headers, "date"),
-                sets_other_parts: true,
-                has_other_parts: call.method == Method::PUT,
-                ..data.before.clone()
-            });
-        }
-        let body = response.decompressed()?;
-        let body = String::from_utf8_lossy(&body);
-
-        // The object is older than the bucket's versioning, which has now kept it.
-        if version.is_some() && !data.before.is_missing() && data.before.content.is_none() {
-            data.before.version.get_or_insert_with(|| UNVERSIONED.into());
-        }
-        if deletes(call) {
-            return Some(if has_failed(&body, &data.object.name)? {
-                data.before.clone()
-            } else {
-                Snapshot::default()
-            });
-        }
-
-        let is_upload = call.method == Method::PUT && !call.headers.contains_key(COPY_SOURCE);
-        let tag = etag_in_result(&body).or_else(|| etag::tag_of(response).map(str::to_owned))?;
-        Some(Snapshot {
-            content: (is_upload && version.is_none())
-                .then(|| Content::of_request(reader))
-                .and_then(Content::into_bytes),
-            revision: revision_of(version.as_deref(), is_upload.then_some(&call.headers)),
-            version,
-            modified_s: etag::seconds(&response.headers, "date"),
-            source: copy_source(reader, &data.object).await,
-            sets_other_parts: !is_upload
-                || !listed_headers("x-amz-acl x-amz-grant-* x-amz-tagging", &call.headers).is_empty(),
-            has_other_parts: !is_upload || call.headers.contains_key("x-amz-tagging"),
-            ..Snapshot::identified_by(tag.trim_matches('"'))
+                source: copy_source(reader, &data.object).await,
+                sets_other_parts: !is_upload
+                    || !listed_headers("x-amz-acl x-amz-grant-* x-amz-tagging", &call.headers).is_empty(),
+                has_other_parts: !is_upload || call.headers.contains_key("x-amz-tagging"),
+                ..Snapshot::identified_by(tag.trim_matches('"'))
+            })
         })
     }
 
@@ -287,30 +302,34 @@ impl Undoable for S3 {
         (states.is_as_expected() && !is_rewritten && !has_new_tags).then(|| states.before.clone())
     }
 
-    async fn revert(
-        &self,
-        reader: Reader<'_>,
-        states: &States,
-        goal: &mut Snapshot,
-    ) -> Result<Result<Reverting, String>, Problem> {
-        let mut write = Reverting::whole(states, goal);
-        let Some(version) = &goal.version else { return Ok(Ok(write)) };
+    fn revert<'a>(
+        &'a self,
+        reader: Reader<'a>,
+        states: &'a States,
+        goal: &'a mut Snapshot,
+    ) -> BoxFuture<'a, Result<Result<Reverting, String>, Problem>> {
+        Box::pin(async move {
+            let mut write = Reverting::whole(states, goal);
+            let Some(version) = &goal.version else { return Ok(Ok(write)) };
 
-        let source = format!("{}?versionId={}", states.object.target.replace('+', "%2B"), encode(version));
-        let (response, content) = fetch(reader, &states.object, &source).await?;
-        let Some(kept) = snapshot_of(&response, content).filter(|it| it.validators == goal.validators) else {
-            return Ok(Err(format!(
-                "the store no longer has its version {version}, or the gateway may not read it"
-            )));
-        };
-        if let Some(steps) = manual_steps(&states.object, version, &response) {
-            return Ok(Err(steps));
-        }
-        goal.content = kept.content;
+            let source =
+                format!("{}?versionId={}", states.object.target.replace('+', "%2B"), encode(version));
+            let (response, content) = fetch(reader, &states.object, &source).await?;
+            let Some(kept) = snapshot_of(&response, content).filter(|it| it.validators == goal.validators)
+            else {
+                return Ok(Err(format!(
+                    "the store no longer has its version {version}, or the gateway may not read it"
+                )));
+            };
+            if let Some(steps) = manual_steps(&states.object, version, &response) {
+                return Ok(Err(steps));
+            }
+            goal.content = kept.content;
 
-        // Some stores copy an object onto its own key only if the request states the metadata. The tags come from the source.
-        write.headers.insert("x-amz-metadata-directive".into(), "REPLACE".into());
-        write.headers.insert(COPY_SOURCE.into(), source);
-        Ok(Ok(Reverting { body: Bytes::new(), ..write }))
+            // Some stores copy an object onto its own key only if the request states the metadata. The tags come from the source.
+            write.headers.insert("x-amz-metadata-directive".into(), "REPLACE".into());
+            write.headers.insert(COPY_SOURCE.into(), source);
+            Ok(Ok(Reverting { body: Bytes::new(), ..write }))
+        })
     }
 }
