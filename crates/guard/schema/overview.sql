@@ -21,6 +21,11 @@
 -- therefore stands behind a cheap test for whether it has anything to judge. That test may only skip a rule that would find nothing.
 -- tests/e2e/guard/protected_tables/test_write_budget.py counts what the common write reaches.
 --
+-- Such a shortcut restates its rule, so a new check in the rule usually needs a new condition in the shortcut too. test_same_verdicts.py in
+-- that directory compares this schema with itself without the shortcuts, but only on its own histories:
+--   - For a new shortcut, add its condition to `side_by_side/shortcuts.py`, with an episode that takes it.
+--   - For a new check, add an episode that it rejects to `VARIANTS` in `side_by_side/episodes.py`. Keep all else as in the common write.
+--
 -- Terms
 --   grant     The signed token that proves a lease. `claims` is its payload; see docs/reference/grant.md.
 --   fence     A lease's fencing token. A lease that is granted later has a higher one.

@@ -1,15 +1,18 @@
-"""Agents and people who take random turns get the same verdicts and rows as on the schema of 0.2.0."""
+"""Agents and people who take random turns get the same verdicts and rows with and without the shortcuts.
 
-from contextlib import ExitStack, contextmanager
+Once a migration follows the previous release, they must also get them on that release's schema.
+"""
+
+from contextlib import ExitStack
 
 import psycopg
 import pytest
 
-from guard.sql.support import migrations, migrations_of_0_2_0
-
 from .conftest import RESET
 from .shop import STALE
-from .support import OK, owned_database
+from .side_by_side.schemas import previous_schema, todays_schema, without_shortcuts
+from .side_by_side.shortcuts import watch
+from .support import OK
 from .test_position_histories import History, cells, without_waits
 
 # Compaction depends on transaction IDs, and a vacuum on the time, so neither would repeat in the second run.
@@ -30,7 +33,7 @@ UPHEAVALS = [
     "TRUNCATE stock",
     "ALTER TABLE stock DISABLE TRIGGER USER, ENABLE TRIGGER USER; SELECT ringfence.notice_layouts()",
 ]
-CHECK = "; SELECT ringfence.check_so_far()"
+CHECK = "; SELECT ringfence.checkpoint()"
 
 
 class TracedHistory(History):
@@ -56,45 +59,39 @@ class TracedHistory(History):
 
     def send(self, database, attempt, script, caller):
         script += self.random.choice(["", CHECK])
-        result = yield from super().send(database, attempt | {"check_tables": True}, script, caller)
+        result = yield from super().send(database, attempt, script, caller)
         self.trace.append((result["outcome"], result.get("resources"), script, cells(self.observer)))
         return result
 
 
 def trace_of(dsn, seed):
+    """Return the trace of a history, and the shortcuts that it has taken."""
+    taken = set[str]()
     with ExitStack() as sessions:
 
         def connect():
-            return sessions.enter_context(psycopg.connect(dsn, autocommit=True))
+            database = sessions.enter_context(psycopg.connect(dsn, autocommit=True))
+            watch(database, taken)
+            return database
 
         connect().execute(RESET)
         history = TracedHistory(seed, connect)
         history.run()
-        return history.trace
-
-
-@contextmanager
-def database_with(postgres, schema):
-    with owned_database(postgres) as dsn:
-        postgres.sql(dsn, schema)
-        yield dsn
+        return history.trace, taken
 
 
 @pytest.fixture(scope="module")
-def released(postgres):
-    with database_with(postgres, migrations_of_0_2_0()) as dsn:
-        yield dsn
-
-
-@pytest.fixture(scope="module")
-def current(postgres):
-    with database_with(postgres, migrations()) as dsn:
-        yield dsn
+def databases(postgres):
+    """The first has today's schema, and the others have those with which it is compared."""
+    schemas = filter(None, [todays_schema(), without_shortcuts(), previous_schema()])
+    with ExitStack() as stack:
+        yield [stack.enter_context(schema.database(postgres)) for schema in schemas]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 20))
-def test_verdicts_and_rows_are_equal(released, current, seed):
-    expected = trace_of(released, seed)
-    assert trace_of(current, seed) == expected
-    assert {outcome for outcome, *_ in expected} >= {OK, STALE}
+def test_verdicts_and_rows_are_equal(databases, seed):
+    trace, taken = trace_of(databases[0], seed)
+    for reference in databases[1:]:
+        assert trace_of(reference, seed) == (trace, set())
+    assert {outcome for outcome, *_ in trace} >= {OK, STALE} and "plain subject" in taken

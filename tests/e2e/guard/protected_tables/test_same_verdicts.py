@@ -1,127 +1,62 @@
-"""A history has the same verdicts, rows and records on today's schema as on that of release 0.2.0.
+"""A history has the same verdicts, rows and records with and without the schema's shortcuts.
 
-Today's schema plays it twice: as an upgraded database with the calls of 0.2.0's guards, and as a new one with
-those of `api/write.sql`. A failure prints its episode, which can be the whole history of another test.
+Once a migration follows the previous release, it must also have them on that release's schema. A failure
+prints its episode, which can be the whole history of another test.
 """
 
-import json
 import os
 import re
 from contextlib import closing
+from dataclasses import replace
 
+import psycopg
 import pytest
 
-from guard.sql.support import migrations, migrations_after_0_2_0, migrations_of_0_2_0
-
-from .side_by_side.calls import ReleasedCalls, TypedCalls
-from .side_by_side.catalog import DISTURBANCES, DURING_WRITE
+from .common_write import ITEMS, UPDATE, read, send
+from .side_by_side.catalog import AFTER_COMMIT, DISTURBANCES, DURING_WRITE
 from .side_by_side.episodes import VARIANTS, Episode, every_moment, every_variant, seeded
+from .side_by_side.patches import Patch
+from .side_by_side.schemas import previous_schema, todays_schema, without_shortcuts
+from .side_by_side.shortcuts import SHORTCUT_HISTORY, SHORTCUTS, rule_if
 from .side_by_side.traces import differences, play, start_server
 
 # Further seeds, as in `100-120`.
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("RINGFENCE_HISTORY_SEEDS", "2-4").split("-"))
 
-
-def replaced(function, body):
-    """Return SQL that gives a function another body, whatever its signature is by now."""
-    return f"""DO $do$ BEGIN EXECUTE (
-        SELECT format('CREATE OR REPLACE FUNCTION %s(%s) RETURNS %s LANGUAGE plpgsql AS %L', oid::regproc,
-            pg_get_function_arguments(oid), pg_get_function_result(oid), $body$BEGIN {body}; END$body$)
-        FROM pg_proc WHERE oid = 'ringfence.{function}'::regproc); END $do$;"""
-
-
-# The allowed differences. `test_this_release_orders_a_difference` has those that no history contains.
-#
-# A run no longer conflicts with its own compacted saves. So the reference never compacts, and today's
-# compaction must change no verdict at all.
-NO_COMPACTION = replaced("compact", "RETURN") + replaced("compact_once", "RETURN")
-# `changed` and its header list the caller's outdated copies. With `wrote_nothing`, a conflict may be the
-# handler's own write on a connection that the guard cannot mark.
-# The others help a caller to continue after a lost response.
-NEW_MEMBERS = {"changed", "wrote_nothing", "created_resources", "kept_headers"}
-NEW_HEADERS = (["ringfence-changed"], ["ringfence-created"])
-# A 412 now names `retry_on_conflict`, and the 403 for a new row names its collection.
-ADVICE = re.compile(
-    r"; (read each resource|split the write|a write can have only|`~null` marks).*?(?=\. [A-Z]|$)"
-    r"|; acquire a lease that includes .*"
-)
+# The deliberate differences from the previous release: a regular expression for "EPISODE: DIFFERENCE" as a
+# failure prints them, and the reason.
+ACCEPTED: dict[str, str] = {}
+# The only one that a shortcut may make. A write that stops being plain has all its updates checked again, so
+# a checkpoint can raise the rejection that the rules raise only at the end.
+EARLIER_REJECTION = r"checks_early=True.*: \.writes\[\d+\]\.step: expected 'end', found \d+$"
 
 
-def is_allowed(episode, difference):
-    # A write can no longer truncate or alter a table. 0.2.0 noticed this one case, but called it an update.
-    return episode.handler == "truncate another table" and ".failure.detail:" in difference
-
-
-def without_advice(item):
-    """Leave out the next step that a rejection advises, and its time."""
-    if isinstance(item, dict):
-        skipped = {"scopes"} if item.get("error") == "out_of_scope" else {"retry_after_ms"}
-        return {name: without_advice(member) for name, member in item.items() if name not in skipped}
-    if isinstance(item, list):
-        return [without_advice(each) for each in item]
-    return ADVICE.sub("", item) if isinstance(item, str) else item
-
-
-def without_news(item):
-    if isinstance(item, dict):
-        return {name: without_news(member) for name, member in item.items() if name not in NEW_MEMBERS}
-    if isinstance(item, list):
-        return [
-            without_news(each) for each in item if not isinstance(each, list) or each[:1] not in NEW_HEADERS
-        ]
-    return item
-
-
-def wrong_changed(expected, actual):
-    """`changed` has the resources that 0.2.0's receipt lists, unless the write has created them."""
-    for old, new in zip(expected["writes"], actual["writes"], strict=False):
-        result = old.get("result", {})
-        written = result.get("written") or {"changes": []}
-        if "protected" not in result or "writer" not in old["verdict"] or "change_count" in written:
-            continue
-
-        created = {each["resource"] for each in written["changes"] if each["kind"] == "created"}
-        nested = old.get("nested", {}).get("result", {}).get("written") or {"changes": []}
-        names = {each["resource"] for each in written["changes"] + nested["changes"]} - created
-        if set(json.loads(new.get("result", {}).get("changed", '["absent"]'))) != names:
-            yield f"changed: expected {sorted(names)}, found {new.get('result', {}).get('changed')}"
-
-
-def faults(history, reference, traces):
+def faults(history, reference, traces, accepted=(EARLIER_REJECTION,)):
     for number, (episode, expected, actual) in enumerate(zip(history, reference, traces, strict=True), 1):
-        found = [*differences(without_advice(expected), without_advice(without_news(actual)))]
-        found += wrong_changed(expected, actual)
-        if found := [each for each in found if not is_allowed(episode, each)]:
+        found = [
+            each
+            for each in differences(expected, actual)
+            if not any(re.search(pattern, f"{episode}: {each}") for pattern in accepted)
+        ]
+        if found:
             yield "\n  ".join([f"episode {number}: {episode}", *found[:8]])
 
 
-def on_released(server, history):
-    return list(play(server, history, ReleasedCalls, migrations_of_0_2_0(), NO_COMPACTION))
-
-
-def on_upgraded(server, history):
-    return play(server, history, ReleasedCalls, migrations_of_0_2_0(), migrations_after_0_2_0())
-
-
-def on_new(server, history, bug=""):
-    return play(server, history, TypedCalls, migrations(), bug)
-
-
 def compare(server, history):
-    """Return the traces of 0.2.0, after checking that the others are equal."""
-    reference = on_released(server, history)
-    upgraded, new = list(on_upgraded(server, history)), list(on_new(server, history))
+    """Return the traces of today's schema and its shortcuts, after checking that the others are equal."""
+    taken, taken_by_reference = set[str](), set[str]()
+    traces = list(play(server, history, todays_schema(), taken))
 
-    found = [f"with 0.2.0's calls, {fault}" for fault in faults(history, reference, upgraded)]
-    found += [f"with the typed calls, {fault}" for fault in faults(history, reference, new)]
-    for episode, first, second in zip(history, upgraded, new, strict=True):
-        # On a route that is not protected, only the typed calls store the new header.
-        if not found and episode.route not in ("own version", "unprotected effect"):
-            between = differences(without_advice(first), without_advice(second))
-            found += [f"between the calls, {episode}: {each}" for each in between]
+    reference = play(server, history, without_shortcuts(), taken_by_reference)
+    found = [f"against the rules, {fault}" for fault in faults(history, reference, traces)]
+    if previous := previous_schema():
+        released = play(server, history, previous)
+        found += [f"against the release, {fault}" for fault in faults(history, released, traces, ACCEPTED)]
     if found:
         pytest.fail("\n".join([f"{len(found)} differences", *found[:20]]), pytrace=False)
-    return reference
+
+    assert taken_by_reference == set()
+    return traces, taken
 
 
 def exercised(history, traces):
@@ -134,7 +69,7 @@ def exercised(history, traces):
         for feature, variants in VARIANTS.items():
             used = [variant for variant in variants if variant.items() <= vars(episode).items()]
             # These are meant to end a write before its handler.
-            may_end_early = feature in ("other grants", "other leases")
+            may_end_early = feature in ("other grants", "other leases", "other headers", "refused routes")
             if any(has_run or may_end_early or "disturbance" in variant for variant in used):
                 yield feature
         if has_run:
@@ -147,12 +82,105 @@ def exercised(history, traces):
 REQUIRED = {*VARIANTS, "people", "people in bulk", "DDL", "fences", "before a write", "during a write"}
 REQUIRED |= {"row lease", "subtree lease", "optimistic lease", "direct read", "general read", "If-Match read"}
 REQUIRED |= {"permitted", "stale_version", "stale_fence", "approval_required"}
+REQUIRED |= {"free action", "common header", "current read", "plain update", "plain checkpoint", "plain end"}
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def server():
     with closing(start_server()) as server:
         yield server
+
+
+def test_a_short_history_takes_every_shortcut_and_is_the_same(server):
+    _, taken = compare(server, SHORTCUT_HISTORY)
+    assert SHORTCUTS.keys() - taken == set()
+
+
+def known_difference(episode, reason, **options):
+    mark = pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason=reason)
+    return pytest.param(episode, marks=mark, **options)
+
+
+@pytest.mark.parametrize(
+    "episode",
+    [
+        known_difference(
+            Episode(read="short further read"),
+            "the shortcut of `positions_of` accepts an invalid position of another resource",
+            id="invalid position",
+        ),
+        known_difference(
+            Episode(handler="commit and find no row", disturbance="newer lease", moment=AFTER_COMMIT),
+            "an update of no row counts for `has_written` only if the transaction has an ID",
+            id="update of no row",
+        ),
+    ],
+)
+def test_an_episode_that_no_history_contains_is_the_same(server, episode):
+    compare(server, [episode])
+
+
+RULES = {"present_grant", "newer_grant", "bind_fence", "judge_retry", "cover", "judge_lease", "judge_others"}
+RULES |= {"judge_route", "judge_approval", "judge_reads", "has_new_layout", "parse_positions", "find_rows"}
+RULES |= {"lack_of_own_read", "shared_resources", "check_notes_so_far", "lack_of_read", "settle_changes"}
+RULES |= {"check_tables", "table_shapes"}
+CALLED = "SELECT funcname FROM pg_stat_xact_user_functions"
+
+
+def rules_of_common_write(dsn):
+    with psycopg.connect(dsn.replace("user=app_owner", "user=postgres")) as database:
+        positions = read(database)
+        database.execute("SET track_functions = 'pl'")
+        send(database, positions, lambda: database.execute(f"{UPDATE} SELECT ringfence.checkpoint()"))
+        return {name for (name,) in database.execute(CALLED)} & RULES
+
+
+def test_the_common_write_reaches_the_rules_only_without_the_shortcuts(server):
+    """PostgreSQL counts these calls, so they do not depend on what the patches report."""
+    for schema, expected in [(todays_schema(), set()), (without_shortcuts(), RULES)]:
+        with schema.database(server, ITEMS) as dsn:
+            # The first write presents the grant and stamps the table.
+            rules_of_common_write(dsn)
+            assert rules_of_common_write(dsn) == expected
+
+
+def check(rule, condition):
+    """Return a patch that adds a check to a rule, as an author who has overlooked its shortcut would."""
+    rejection = "ringfence.refusal('action_not_permitted')"
+    return Patch.prelude(rule, f"PERFORM ringfence.reject({rejection}) WHERE {condition}")
+
+
+# Each rejects the write of the third episode, which reads `note/31` and `note/32`, and changes the first.
+NEW_CHECKS = {
+    "admission": check("judge_route", "attempt->>'resource' = 'note/31'"),
+    "own read": check("lack_of_own_read", "subject = 'note/31'"),
+    "further read": check("shared_conflict", "(shared[1]).resource = 'note/32'"),
+    "settlement": check("final_version", "subject = 'note/31'"),
+}
+
+
+@pytest.mark.parametrize("stage", NEW_CHECKS)
+def test_a_new_check_that_a_shortcut_skips_makes_a_difference(server, stage):
+    history = SHORTCUT_HISTORY[:3]
+    traces = list(play(server, history, todays_schema().patched(NEW_CHECKS[stage])))
+    reference = play(server, history, without_shortcuts().patched(NEW_CHECKS[stage]))
+
+    [fault] = faults(history, reference, traces)
+    assert fault.startswith("episode 3:") and "expected 'action_not_permitted', found 'permitted'" in fault
+
+
+@pytest.mark.parametrize(
+    "patch",
+    [
+        pytest.param(Patch.body("removed_rule", "RETURN"), id="no function"),
+        pytest.param(Patch.prelude("allows_freely", "RETURN"), id="no block"),
+        pytest.param(rule_if("run_stages", "is_rewritten...").patch("", False), id="no condition"),
+        pytest.param(rule_if("run_stages", "past.has_...").patch("", False), id="several conditions"),
+    ],
+)
+def test_a_patch_that_no_longer_applies_fails(owner, patch):
+    with owner.transaction(force_rollback=True), pytest.raises(AssertionError, match="update it"):
+        patch.apply(owner)
 
 
 @pytest.mark.parametrize(
@@ -164,7 +192,8 @@ def server():
 )
 def test_a_seeded_history_is_the_same(server, seed, plain_writes, rounds):
     history = seeded(seed, plain_writes, rounds)
-    assert REQUIRED - set(exercised(history, compare(server, history))) == set()
+    traces, taken = compare(server, history)
+    assert REQUIRED - {*exercised(history, traces), *taken} == set()
 
 
 @pytest.mark.matrix
@@ -179,22 +208,15 @@ def test_every_disturbance_of_the_common_write_is_the_same(server, read):
 
 
 @pytest.mark.matrix
-def test_this_release_orders_a_difference(server):
-    """Each is in the changelog. Unlike the reference of the other tests, this one compacts."""
+def test_later_commits_and_compacted_saves_have_their_verdicts(server):
+    """A comparison would miss a fault that both schemas have."""
     cases = {
-        Episode(disturbance="own saves"): ("stale_version", "permitted"),
-        Episode(handler="rename a column"): ("permitted", "action_not_permitted"),
-        Episode(handler="commit twice", route="undecided", sequel="next save"): (
-            "permitted",
-            "action_not_permitted",
-        ),
+        Episode(disturbance="own saves"): "permitted",
+        Episode(handler="rename a column"): "action_not_permitted",
+        Episode(handler="commit twice", route="undecided", sequel="next save"): "action_not_permitted",
     }
-    sides = [
-        list(play(server, [*cases], ReleasedCalls, migrations_of_0_2_0())),
-        list(on_new(server, [*cases])),
-    ]
-    outcomes = [[trace["writes"][-1]["outcome"] for trace in side] for side in sides]
-    assert list(zip(*outcomes, strict=True)) == list(cases.values())
+    outcomes = [trace["writes"][-1]["outcome"] for trace in play(server, [*cases], todays_schema())]
+    assert outcomes == list(cases.values())
 
 
 def altered_records(assignment):
@@ -205,19 +227,19 @@ def altered_records(assignment):
 
 
 BUGS = {
-    "no early check": replaced("checkpoint", "RETURN"),
-    "no unseen change": replaced("has_unseen_change", "RETURN false"),
-    "no check of other tables": replaced("check_tables", "RETURN"),
-    "no check of shared scopes": replaced("check_shared", "RETURN NULL"),
-    "no rules on rows": replaced("check_rules", "RETURN NULL"),
-    "no approval": replaced("lack_of_approval", "RETURN NULL"),
-    "no summary": replaced("check_summary", "RETURN NULL"),
-    "no lease for other rows": replaced("lack_of_cover", "RETURN NULL"),
-    "no new layout": replaced("is_new_layout", "RETURN false"),
-    "no deferred triggers": replaced("run_deferred", "RETURN"),
-    "no failover": replaced("notice_failover", "RETURN"),
-    "no revocation": replaced("learn", "RETURN"),
-    "no lock": replaced("lock_marks", "RETURN"),
+    "no early check": Patch.body("checkpoint", "RETURN"),
+    "no unseen change": Patch.body("has_unseen_change", "RETURN false"),
+    "no check of other tables": Patch.body("check_tables", "RETURN"),
+    "no check of shared scopes": Patch.body("check_shared", "RETURN NULL"),
+    "no rules on rows": Patch.body("check_rules", "RETURN NULL"),
+    "no approval": Patch.body("lack_of_approval", "RETURN NULL"),
+    "no summary": Patch.body("check_summary", "RETURN NULL"),
+    "no lease for other rows": Patch.body("lack_of_cover", "RETURN NULL"),
+    "no new layout": Patch.body("is_new_layout", "RETURN false"),
+    "no deferred triggers": Patch.body("run_deferred", "RETURN"),
+    "no failover": Patch.body("notice_failover", "RETURN"),
+    "no revocation": Patch.body("learn", "RETURN"),
+    "no lock": Patch.body("lock_marks", "RETURN"),
     "a record has no writer": altered_records("NEW.writer := NULL"),
     "a sale is an edit": altered_records("NEW.is_independent := NULL"),
     "a record has no columns": altered_records("NEW.changed := NULL"),
@@ -229,12 +251,23 @@ BUGS = {
 
 @pytest.mark.long
 def test_an_injected_bug_makes_a_difference(server):
-    history = seeded(1, 60, 3) + [each for each in every_moment("direct") if each.moment == "after the read"]
-    history += [*every_variant(), Episode(disturbance="newer lease", moment="after the admission")]
-    reference = on_released(server, history)
+    """Each bug has to replay the history up to its difference, so this takes only a part of the others."""
+    disturbances = ("edit", "unrecorded edit", "deferred trigger", "newer lease", "revocation")
+    moments = ("after the read", "after the admission")
+    history = [
+        each
+        for each in every_moment("general")
+        if each.disturbance in disturbances and each.moment in moments
+    ]
+    history += [Episode(**variants[0]) for variants in VARIANTS.values()]
+    history += [each for each in every_variant() if each.handler == "edit two rows" or not each.is_renewed]
+    schema = todays_schema()
+    reference = list(play(server, history, without_shortcuts()))
 
     def is_found(bug):
-        with closing(on_new(server, history, bug)) as traces:
+        is_patch = isinstance(bug, Patch)
+        faulty = schema.patched(bug) if is_patch else replace(schema, upgrade=f"{schema.upgrade}; {bug}")
+        with closing(play(server, history, faulty)) as traces:
             return any(faults(history, reference, traces))
 
     assert not is_found("")

@@ -1,1 +1,1 @@
-"""Plays one history on the schema of release 0.2.0 and on today's, for `test_same_verdicts.py`."""
+"""Plays one history on several schemas, for `test_same_verdicts.py` and `test_same_interleavings.py`."""

@@ -8,6 +8,8 @@ from dataclasses import dataclass, replace
 
 from guard.sql.support import Json
 
+from ..support import MAINTAIN
+
 COLUMNS = "id integer PRIMARY KEY, price integer DEFAULT 10, quantity integer DEFAULT 5, updated integer"
 # More rows than a write locks or lists one by one. All episodes share them.
 MANY = "id BETWEEN 90001 AND 90070"
@@ -111,6 +113,8 @@ HANDLERS = {
     "nest first": [NEST, EDIT],
     "nest and decline that": [EDIT, DECLINE_NESTED, EDIT],
     "commit": [EDIT, COMMIT],
+    "nothing and commit": ["SELECT", COMMIT],
+    "commit and find no row": [EDIT, COMMIT, "UPDATE {table} SET price = 0 WHERE id = {new}"],
     "commit twice": [EDIT, COMMIT, SELL, COMMIT],
     "commit and edit the next row": [EDIT, COMMIT, EDIT_NEXT],
     "insert and commit": [INSERT, COMMIT, "UPDATE {table} SET price = 1 WHERE id = {new}"],
@@ -118,6 +122,27 @@ HANDLERS = {
     "undo and edit": ["SAVEPOINT own", EDIT, "ROLLBACK TO own", EDIT],
     "undo the next row": [EDIT, "SAVEPOINT own", EDIT_NEXT, "ROLLBACK TO own"],
     "undo a log": ["SAVEPOINT own", EDIT_LOG, "ROLLBACK TO own", EDIT],
+    "undo a log at once": [f"SAVEPOINT own; {EDIT_LOG}; ROLLBACK TO own", EDIT],
+}
+
+# The forms of `Ringfence-Read-Position`. `{next}` is a direct read of the next row, and `{foreign}` is a
+# position of another database. With `reads_again`, `{general}` is older than `{direct}`.
+HEADERS = {
+    "direct": "{general},{direct},{writer}",
+    "only direct": "{direct}",
+    "general": "{general},{writer}",
+    "checked": "{general},{direct},{next},reads=checked,{writer}",
+    "checked alone": "{general},{direct},reads=checked,{writer}",
+    "same body": "{general},{direct},{resource};body={general},{writer}",
+    "outdated": "{general},{direct},{resource};0={general},{writer}",
+    "two direct reads": "{general},{direct},{resource}={general},{writer}",
+    "other database": "{foreign},{writer}",
+    "two databases": "{foreign},{direct},{writer}",
+    "foreign direct read": "{general},{resource}={foreign},{writer}",
+    "short position": "0.0,{direct},{writer}",
+    "short direct read": "{general},{resource}=0.0,{writer}",
+    "short further read": "{general},{direct},offer/1=0.0,{writer}",
+    "short writer": "{general},{direct},writer=0",
 }
 
 LEASES = {
@@ -146,7 +171,7 @@ GRANTS: dict[str, Json] = {
 }
 
 # The members by which a route's attempts differ from the common one. None removes a member.
-UNPROTECTED: Json = {"compare": None, "check_tables": None}
+UNPROTECTED: Json = {"compare": None, "check_tables": None, "own_version": 1}
 EFFECT: Json = {"deadline_ms": 600_000}
 ROUTES: dict[str, Json] = {
     "plain": {},
@@ -164,6 +189,7 @@ ROUTES: dict[str, Json] = {
     "collection": {"resource": "{prefix}", "action": "post"},
     "padded ID": {"resource": "{prefix}/0{row}"},
     "own version": UNPROTECTED | {"check_positions": None},
+    "compensation": {"key": "op_{row:026}.1.undo"},
     "summary": {"summary": True},
     "effect": EFFECT,
     "unprotected effect": UNPROTECTED | EFFECT,
@@ -284,7 +310,7 @@ DISTURBANCES = {
     "revocation": Disturbance("fences", action="revoke_lease"),
     "new incarnation": Disturbance("fences", action="restore_cluster", moments=BEFORE_ADMISSION),
     "withdrawal": Disturbance("approvals", action="withdraw_approval", moments=BEFORE_ADMISSION),
-    "maintenance": Disturbance("compaction", "SELECT ringfence.retire_before('cluster', 'default', 0)"),
+    "maintenance": Disturbance("compaction", MAINTAIN),
     "own saves": Disturbance("compaction", action="save_ten_times", moments=("after the read",)),
     "truncation": ddl("TRUNCATE labels", table="products"),
     "unrecorded edit": ddl(f"{DISABLE}; {EDIT}; {ENABLE}"),
@@ -319,6 +345,9 @@ DISTURBANCES = {
     ),
     "second protect": exclusive_ddl("{protect}"),
     "unprotect": exclusive_ddl("SELECT ringfence.unprotect('{table}')", "{protect}", "notes"),
+    "adopted cluster": Disturbance(
+        "clusters", action="adopt_cluster", moments=("after the read",), lasts=True
+    ),
     "reseed": Disturbance("restores", action="reseed", moments=BEFORE_ADMISSION, lasts=True),
     "new epoch": Disturbance("restores", "SELECT ringfence.skip_versions()", lasts=True),
     "restart": Disturbance("restarts", action="restart", moments=BEFORE_ADMISSION, lasts=True),

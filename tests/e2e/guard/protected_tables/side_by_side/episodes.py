@@ -56,14 +56,14 @@ def each_of(name: str, *values: str, **common: Any) -> list[dict[str, Any]]:
     return [common | {name: value} for value in values]
 
 
-EDIT_DURING_APPROVAL = {"disturbance": "edit", "moment": "before the admission"}
+EDIT_BEFORE_ADMISSION = {"disturbance": "edit", "moment": "before the admission"}
 # For each feature, the ways in which an episode uses it.
 VARIANTS = {
     "approvals": [
         *each_of("route", "plain", "effect", "unprotected effect", "further action", policy="approval"),
         {"policy": "approval", "read": "If-Match"},
-        *each_of("policy", "approval", "hold edits", reads_again=True, **EDIT_DURING_APPROVAL),
-        {"policy": "hold all", "route": "summary", "reads_again": True, **EDIT_DURING_APPROVAL},
+        *each_of("policy", "approval", "hold edits", reads_again=True, **EDIT_BEFORE_ADMISSION),
+        {"policy": "hold all", "route": "summary", "reads_again": True, **EDIT_BEFORE_ADMISSION},
         {"policy": "approval", "disturbance": "withdrawal"},
         {
             "policy": "approval",
@@ -97,8 +97,24 @@ VARIANTS = {
         ),
         *each_of("lease", "shared row", "shared subtree"),
     ],
+    "checked reads": [
+        *each_of("read", "checked", "checked alone"),
+        *each_of("disturbance", "edit of the next row", "new ID", read="checked", moment="after the read"),
+        {"read": "checked", "disturbance": "edit of the next row", "moment": "after a statement"},
+        {"read": "checked", "handler": "edit two rows", "lease": "subtree"},
+    ],
+    "other headers": [
+        *each_of("read", "same body", "two direct reads", reads_again=True, **EDIT_BEFORE_ADMISSION),
+        {"read": "outdated", "past": "save"},
+        *each_of("read", "other database", "two databases", "foreign direct read"),
+        *each_of("read", "short position", "short direct read", "short writer"),
+    ],
     "other leases": each_of("lease", "two rows", "many rows", "job", "only shared", "another row"),
     "other grants": each_of("grant", *(name for name in GRANTS if name != "plain")),
+    "refused routes": [
+        {"route": "compensation"},
+        {"route": "undecided", "handler": "commit twice", "sequel": "next save"},
+    ],
     "other routes": [
         {"route": "create by ID", "disturbance": "edit", "moment": "after the read"},
         *each_of("route", "own version", "business key", "direct", "alone", "further action"),
@@ -106,7 +122,7 @@ VARIANTS = {
     ],
     "other handlers": [
         *each_of("handler", "edit twice", "nothing", "keep the values", "decline", "reset all settings"),
-        *each_of("handler", "make constraints immediate", "edit and delete"),
+        *each_of("handler", "make constraints immediate", "edit and delete", "nothing and commit"),
     ],
     "several rows": [
         *each_of("handler", "edit the next row first", "edit very many rows", lease="subtree"),
@@ -151,6 +167,7 @@ VARIANTS = {
         {"handler": "edit a new table", "disturbance": "new table", "moment": "after the admission"},
         {"handler": "edit a new table", "disturbance": "new table", "moment": "after the read"},
         *each_of("handler", "truncate a protected table", "truncate another table", "edit without triggers"),
+        {"handler": "rename a column"},
     ],
     "nested writes": each_of("handler", "nest", "nest first", "nest and decline that", lease="subtree"),
     "handler commits": [
@@ -159,7 +176,13 @@ VARIANTS = {
         {"handler": "insert and commit", "route": "create", "lease": "subtree"},
     ],
     "savepoints": each_of(
-        "handler", "undo", "undo and edit", "undo the next row", "undo a log", lease="subtree"
+        "handler",
+        "undo",
+        "undo and edit",
+        "undo the next row",
+        "undo a log",
+        "undo a log at once",
+        lease="subtree",
     ),
     "partitions": each_of("past", "new partition", "edit", table="events"),
     "compaction": [
@@ -170,6 +193,7 @@ VARIANTS = {
     "restarts": [{"disturbance": "restart", "is_renewed": is_renewed} for is_renewed in (True, False)],
 }
 READS = ["direct"] * 4 + ["general", "general", "If-Match", "only direct", "both", "version only", "nothing"]
+READS += ["checked", "checked alone"]
 
 
 def deck(rng: random.Random, cards: Sequence[T]) -> Iterator[T]:
@@ -244,4 +268,5 @@ def every_moment(read: str) -> list[Episode]:
 
 
 def every_variant() -> list[Episode]:
-    return [Episode(sequel="late rival", **each) for variants in VARIANTS.values() for each in variants]
+    common = Episode(sequel="late rival")
+    return [replace(common, **each) for variants in VARIANTS.values() for each in variants]

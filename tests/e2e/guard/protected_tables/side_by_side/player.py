@@ -10,14 +10,14 @@ from typing import Any
 import psycopg
 from psycopg.types.json import Jsonb
 
-from guard.sql.grants import Grant, announce, observe, revoke
+from guard.sql.grants import Grant
 from guard.sql.support import Json, value
 from harness import Postgres, wait_until
 
+from ..calls import Write, call
 from ..inventory import approved
 from ..shop import direct_read, position
-from ..support import version
-from .calls import ReleasedCalls
+from ..support import observe, version
 from .catalog import (
     BULK,
     DISTURBANCES,
@@ -27,6 +27,7 @@ from .catalog import (
     EFFECT,
     GRANTS,
     HANDLERS,
+    HEADERS,
     LATER_PARTITIONS,
     LEASES,
     POLICIES,
@@ -36,6 +37,7 @@ from .catalog import (
     SPANS,
 )
 from .episodes import Episode
+from .shortcuts import watch
 from .writes import Request, failure_of
 
 OPTIONS = "-c lock_timeout=10 -c idle_in_transaction_session_timeout=15min"
@@ -43,6 +45,7 @@ AGENT, RIVAL = f"writer={1:032x}", f"writer={2:032x}"
 # A grant from this time has been renewed after every restart.
 RENEWED_UNIX_S = 2**35
 
+DIRECT_READ = "SELECT direct_header, families FROM ringfence.begin_read(%s, is_direct => true)"
 OWN_ROWS = " UNION ALL ".join(
     f"SELECT '{table} ' || stored::text FROM {table} AS stored WHERE id BETWEEN {{row}} AND {{new}}"
     for table in (*PREFIXES, "parts", "offers", "logs", "sessions")
@@ -55,6 +58,12 @@ RECORDS = """SELECT coalesce(jsonb_agg(record ORDER BY key), '[]') FROM (
         deadline_unix_ms IS NOT NULL AS has_deadline, ended_unix_ms IS NOT NULL AS has_ended
     FROM ringfence.operations WHERE (cluster, tenant, principal) = ('cluster', 'default', 'planner')
         AND key > '{row}-' AND key < '{row}.') AS record"""
+VERSIONS = """SELECT ARRAY(SELECT version FROM generate_series({row}, {new}) AS id,
+    ringfence.begin_read('{prefix}/' || id, needs_position => false) ORDER BY id)"""
+RECEIPTS = """WITH taken AS (DELETE FROM ringfence.outbox RETURNING *)
+    SELECT coalesce(jsonb_agg(body::jsonb ORDER BY number), '[]') FROM taken"""
+MARKS = """SELECT ARRAY(SELECT (scope, exclusive, shared, optimistic, is_announced)::text FROM ringfence.marks
+    WHERE greatest(exclusive, shared, optimistic) >= {fence} ORDER BY 1)"""
 NEW_PARTITION = """CREATE TABLE events_{row} PARTITION OF events FOR VALUES FROM ({row}) TO ({new} + 1);
     INSERT INTO events VALUES ({row}), ({next}); SELECT ringfence.notice_layouts()"""
 # Such a transaction never compacts, so the records remain for the agent's write.
@@ -64,8 +73,8 @@ UNCOMPACTED_EDIT = f"BEGIN ISOLATION LEVEL SERIALIZABLE; {EDIT}; COMMIT"
 class Stage:
     """The connections and the cluster's state, which outlast an episode."""
 
-    def __init__(self, server: Postgres, dsn: str, calls: type[ReleasedCalls]) -> None:
-        self.server, self.dsn, self.calls = server, dsn, calls
+    def __init__(self, server: Postgres, dsn: str, shortcuts: set[str]) -> None:
+        self.server, self.dsn, self.shortcuts = server, dsn, shortcuts
         self.incarnation = "first"
         self.connect()
 
@@ -74,6 +83,8 @@ class Stage:
             psycopg.connect(self.dsn, autocommit=True, options=OPTIONS, prepare_threshold=None)
             for _ in range(2)
         )
+        for database in (self.agent, self.other):
+            watch(database, self.shortcuts)
 
     def close(self) -> None:
         self.agent.close()
@@ -89,7 +100,7 @@ class Player:
         row = 10 * number + 1 + LATER_PARTITIONS * (episode.past == "new partition")
         self.names: Json = {"table": episode.table, "prefix": PREFIXES[episode.table]}
         self.names |= {"row": row, "next": row + 1, "new": row + 2, "protect": PROTECT[episode.table]}
-        self.names["subject"] = self.names[episode.subject]
+        self.names |= {"subject": self.names[episode.subject], "fence": 10 * number}
         self.resource = self.fill("{prefix}/{subject}")
 
         scopes = {self.fill(scope): mode for scope, mode in LEASES[episode.lease].items()}
@@ -137,17 +148,28 @@ class Player:
             stage.other.execute(";".join(map(self.fill, script[past])))
 
         if self.episode.known == "announced":
-            announce(stage.other, self.grant)
+            self.store_event(self.grant.claims)
         elif self.episode.known == "presented":
-            value(stage.other, "SELECT ringfence.observe(%s)", self.claims())
+            call(stage.other, "observe_grant", claims=self.claims())
 
     def read(self, database: psycopg.Connection) -> Json:
-        listed = position(database)
+        seen: Json = {"general": position(database), "direct": "", "next": "", "version": None}
         try:
-            direct = direct_read(database, self.resource)
+            [(direct, families)] = database.execute(DIRECT_READ, [self.resource])
+            seen |= {"direct": direct, "families": families}
+            seen["version"] = direct.partition(";")[2].partition("=")[0]
+            if "{next}" in HEADERS.get(self.episode.read, ""):
+                seen["next"] = direct_read(database, self.fill("{prefix}/{next}"))
         except psycopg.DatabaseError as error:
-            return {"general": listed, "direct": "", "version": None, "failure": failure_of(error)}
-        return {"general": listed, "direct": direct, "version": direct.partition(";")[2].partition("=")[0]}
+            seen["failure"] = failure_of(error)
+        return seen
+
+    def header(self, kind: str, seen: Json, writer: str) -> str:
+        general = seen["general"]
+        # The twelfth digit is the first of the database's ID.
+        foreign = f"{general[:11]}{int(general[11], 16) ^ 1:x}{general[12:]}"
+        items = HEADERS[kind].format(resource=self.resource, writer=writer, foreign=foreign, **seen)
+        return ",".join(filter(None, items.split(",")))
 
     def claims(self) -> Json:
         claims, policy = self.grant.claims | GRANTS[self.episode.grant], self.episode.policy
@@ -162,15 +184,12 @@ class Player:
 
     def attempt(self, seen: Json, writer: str = AGENT, is_plain: bool = False) -> Json:
         """With `is_plain`, the episode's route and rules do not apply, and the read is a direct one."""
-        header = ",".join(filter(None, [seen["general"], seen["direct"], writer]))
         versions = [seen["version"]] if seen["version"] else []
-        reads: dict[str, Json] = {
-            "direct": {"positions": header},
-            "only direct": {"positions": seen["direct"]},
-            "general": {"positions": f"{seen['general']},{writer}"},
+        reads: dict[str, Json] = {kind: {"positions": self.header(kind, seen, writer)} for kind in HEADERS}
+        reads |= {
             "If-Match": {"positions": "", "expected_versions": versions},
             "If-None-Match": {"positions": "", "expected_versions": []},
-            "both": {"positions": header, "expected_versions": versions},
+            "both": reads["direct"] | {"expected_versions": versions},
             "version only": {"check_positions": None, "expected_versions": versions},
             "nothing": {"positions": ""},
         }
@@ -195,7 +214,7 @@ class Player:
             statement["read_positions"] = attempt["positions"]
         elif attempt.get("expected_versions"):
             statement["expected_version"] = attempt["expected_versions"][0]
-        return approved(attempt, held.get("failure") or held["verdict"], **statement)
+        return approved(attempt, held["failure"], **statement)
 
     def send(self, attempt: Json, is_disturbed: bool) -> Json:
         agent, episode = self.stage.agent, self.episode
@@ -206,14 +225,14 @@ class Player:
 
         # An approved write must repeat the values of its dry run.
         steps = [step.format(value=50 + n, **self.names) for n, step in enumerate(HANDLERS[episode.handler])]
-        request = Request(self.stage.calls(agent, attempt), steps, episode.checks_early)
+        request = Request(Write(agent, attempt), steps, episode.checks_early)
         request.nested = (self.fill(EDIT_NEXT), self.fill("{prefix}/{next}"))
         if is_disturbed:
             request.reach = self.reach
         return self.record("handler", request)
 
     def save(self, database: psycopg.Connection, attempt: Json) -> Json:
-        return self.record("save", Request(self.stage.calls(database, attempt), [self.fill(EDIT)]))
+        return self.record("save", Request(Write(database, attempt), [self.fill(EDIT)]))
 
     def record(self, kind: str, request: Request) -> Json:
         result = request.send() | {"kind": kind}
@@ -241,8 +260,13 @@ class Player:
         other = self.stage.other
         if self.disturbance.repair:
             other.execute(self.fill(self.disturbance.repair) + "; SELECT ringfence.notice_layouts()")
-        versions = "SELECT ARRAY(SELECT ringfence.version('{prefix}/' || generate_series({row}, {new})))"
-        queries = {"rows": ROWS, "records": RECORDS, "versions": versions}
+        queries = {
+            "rows": ROWS,
+            "records": RECORDS,
+            "versions": VERSIONS,
+            "receipts": RECEIPTS,
+            "marks": MARKS,
+        }
         return self.trace | {name: value(other, self.fill(query)) for name, query in queries.items()}
 
     def reach(self, moment: str) -> None:
@@ -276,7 +300,9 @@ class Player:
 
     def claim_as_rival(self) -> None:
         attempt = self.as_rival(self.read(self.stage.other)) | EFFECT
-        self.trace["claim"] = self.stage.calls(self.stage.other, attempt).begin()
+        claim = Write(self.stage.other, attempt)
+        claim.begin()
+        self.trace["claim"] = claim.verdict
 
     def save_ten_times(self) -> None:
         for _ in range(10):
@@ -292,16 +318,22 @@ class Player:
     def present_neighbour(self) -> None:
         observe(self.stage.other, self.newer("{prefix}/{next}"))
 
+    def store_event(self, event: Json) -> None:
+        self.stage.other.execute("SELECT ringfence.store_events('cluster', 'default', %s)", [Jsonb([event])])
+
     def revoke_lease(self) -> None:
-        revoke(self.stage.other, self.grant, self.grant.fence + 1)
+        self.store_event(self.grant.claims | {"ended": "revoked", "end_fence": self.grant.fence + 1})
+
+    def adopt_cluster(self) -> None:
+        observe(self.stage.other, replace(self.grant, cluster="earlier"))
+        self.stage.other.execute("SELECT ringfence.decide_cluster('cluster', 'default', 'earlier', 'adopt')")
 
     def restore_cluster(self) -> None:
         self.stage.incarnation = self.fill("after {row}")
         observe(self.stage.other, replace(self.newer("ops/restore"), incarnation=self.stage.incarnation))
 
     def withdraw_approval(self) -> None:
-        events = [{"withdrawn": self.fill("apr_{row}"), "until_unix_ms": 2**50}]
-        self.stage.other.execute("SELECT ringfence.withdraw('cluster', %s, 0)", [Jsonb(events)])
+        self.store_event({"withdrawn": self.fill("apr_{row}"), "until_unix_ms": 2**50})
 
     def reseed(self) -> None:
         value(self.stage.other, "SELECT ringfence.reseed(%s)", self.newer("ops/restore").claims)

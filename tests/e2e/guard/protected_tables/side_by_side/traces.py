@@ -1,18 +1,17 @@
 """Installs a schema, plays a history on it, and replaces the values that differ between any two runs."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from typing import Any
 
 from guard.sql.support import Json
 from harness import Postgres
 
-from ..support import owned_database
-from .calls import ReleasedCalls
 from .catalog import PREFIXES, PROTECT, SHOP
 from .episodes import Episode
 from .player import Player, Stage
+from .schemas import Schema
 
 # Only a superuser can make a session apply changes as a logical subscriber does.
 SUBSCRIBER = """CREATE FUNCTION become_subscriber() RETURNS text LANGUAGE sql SECURITY DEFINER AS
@@ -30,7 +29,7 @@ PUBLIC = {
     "version",
 }
 PUBLIC |= {"position", "writer", "is_latest", "tracked"}
-RANDOM = {"seal", "at", "left_ms", "transaction"}
+RANDOM = {"seal", "at", "left_ms", "retry_after_ms", "transaction"}
 
 VERSION = re.compile(r"(?<![\w.])\d{11,15}(?!\w|\.\w)")
 POSITION = re.compile(r"[0-9a-f]{20}\.[0-9a-f]{13}(-[0-9a-f]+)*")
@@ -46,15 +45,14 @@ def start_server() -> Postgres:
 
 
 def play(
-    server: Postgres, history: list[Episode], calls: type[ReleasedCalls], before: str, after: str = ""
-) -> Iterator[Json]:
-    """Yield the trace of each episode. `before` and `after` run around the protection of the tables."""
-    with owned_database(server) as dsn:
-        tables = SHOP.format(episodes=len(history)) + ";".join(PROTECT.values())
-        server.sql(dsn, f"SET client_min_messages = error; {before}; {tables}; {after}")
+    server: Postgres, history: list[Episode], schema: Schema, shortcuts: set[str] | None = None
+) -> Generator[Json, None, None]:
+    """Yield the trace of each episode, and add the shortcuts that it has taken to `shortcuts`."""
+    tables = SHOP.format(episodes=len(history)) + ";".join(PROTECT.values())
+    with schema.database(server, tables) as dsn:
         server.sql(dsn.replace("user=app_owner", "user=postgres"), SUBSCRIBER)
 
-        with closing(Stage(server, dsn, calls)) as stage:
+        with closing(Stage(server, dsn, set() if shortcuts is None else shortcuts)) as stage:
             stage.other.execute("SELECT ringfence.notice_layouts()")
             for number, episode in enumerate(history, 1):
                 try:

@@ -6,11 +6,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 import psycopg
+from psycopg.types.json import Jsonb
 
 from guard.sql.support import Json
 
-from .calls import ReleasedCalls
+from ..calls import SAVEPOINT, Write, call
 from .catalog import AFTER_COMMIT, COMMIT, DECLINE, DECLINE_NESTED, NEST
+
+RESPONSE = {
+    "headers": Jsonb([["etag", '"own"'], ["link", "a"], ["ringfence-resource", "route"]]),
+    "body": b"response",
+    "receipt": {"note": "known in advance", "resulting_etag": '"own"'},
+}
 
 
 def failure_of(error: psycopg.DatabaseError) -> Json:
@@ -27,11 +34,21 @@ def failure_of(error: psycopg.DatabaseError) -> Json:
     raise error
 
 
+def own_version(write: Write) -> int | None:
+    """A route that is not protected replaces version 1 of its own column with 2."""
+    return 2 if "own_version" in write.attempt else None
+
+
+def finish(write: Write, has_succeeded: bool) -> Json:
+    status, state = (200, "succeeded") if has_succeeded else (409, "failed")
+    return write.finish(status=status, state=state, version=own_version(write), **RESPONSE)
+
+
 @dataclass
 class Request:
     """`reach` is called with each moment. `nested` is the SQL and the resource of a nested write."""
 
-    calls: ReleasedCalls
+    write: Write
     steps: list[str]
     checks_early: bool = False
     reach: Callable[[str], None] = lambda _: None
@@ -40,72 +57,78 @@ class Request:
 
     def send(self) -> Json:
         """Return all that the guard learns. `step` shows how far the handler has come."""
-        database, trace = self.calls.database, Json()
+        write, trace = self.write, Json()
         try:
-            database.execute("BEGIN")
-            trace["verdict"] = self.calls.begin()
-            if trace["verdict"]["verdict"] == "permitted":
+            write.database.execute("BEGIN")
+            write.begin()
+            if write.verdict["verdict"] == "permitted":
                 self._handle(trace)
-            database.execute("COMMIT")
+            write.database.execute("COMMIT")
         except psycopg.DatabaseError as error:
-            trace["failure"] = failure_of(error)
-            database.execute("ROLLBACK")
-            self._clean_up()
+            failure = trace["failure"] = failure_of(error)
+            write.database.execute("ROLLBACK")
+            self._record_failure(failure)
+            trace["outcome"] = failure["error"]
 
-        ending = trace.get("failure") or trace["verdict"]
-        return trace | {"outcome": ending.get("error") or ending["verdict"]}
+        # A refusal is the failure itself.
+        if write.verdict.get("verdict") != "refused":
+            trace["verdict"] = write.verdict
+        return {"outcome": write.verdict.get("verdict")} | trace
 
     def _handle(self, trace: Json) -> None:
-        database, state = self.calls.database, "succeeded"
-        if "deadline_ms" in self.calls.attempt:
+        write, database = self.write, self.write.database
+        if "deadline_ms" in write.attempt:
             self._commit_and_resume(None)
-        database.execute("SAVEPOINT handler")
         self.reach("after the admission")
 
         for trace["step"], step in enumerate(self.steps):
-            if step == DECLINE:
-                database.execute("ROLLBACK TO handler")
-                state = "failed"
-            elif step in (NEST, DECLINE_NESTED):
-                trace["nested"] = self._nest("succeeded" if step == NEST else "failed")
-            elif step != COMMIT:
+            if step in (NEST, DECLINE_NESTED):
+                trace["nested"] = self._nest(has_succeeded=step == NEST)
+            elif step == COMMIT:
+                if earlier := call(database, "commit_write", handle=write.handle, version=own_version(write)):
+                    self._commit_and_resume(earlier)
+                    self.has_committed = True
+            elif step != DECLINE:
                 database.execute(step)
                 self.reach("after a statement")
                 if self.checks_early:
-                    self.calls.check()
-            elif earlier := self.calls.commit():
-                self._commit_and_resume(earlier)
-                self.has_committed = True
+                    call(database, "checkpoint")
 
+        if DECLINE in self.steps:
+            database.execute(f"ROLLBACK TO {SAVEPOINT}")
         self.reach("before the end")
         trace["step"] = "end"
-        trace["result"] = self.calls.finish(state)
+        trace["result"] = finish(write, has_succeeded=DECLINE not in self.steps)
         self.reach("before the commit")
 
     def _commit_and_resume(self, earlier: Json | None) -> None:
-        self.calls.database.execute("COMMIT")
+        database = self.write.database
+        database.execute("COMMIT")
         if earlier:
             self.reach(AFTER_COMMIT)
-        self.calls.database.execute("BEGIN")
-        self.calls.resume(earlier)
+        database.execute("BEGIN")
+        call(database, "resume_write", handle=self.write.handle, earlier=earlier)
+        database.execute(SAVEPOINT)
 
-    def _nest(self, state: str) -> Json:
-        (sql, resource), outer, database = self.nested, self.calls.attempt, self.calls.database
+    def _nest(self, has_succeeded: bool) -> Json:
+        (sql, resource), outer, database = self.nested, self.write.attempt, self.write.database
         attempt = outer | {"key": outer["key"] + "-nested", "resource": resource}
         attempt.pop("expected_versions", None)
 
-        inner = type(self.calls)(database, attempt)
-        if inner.begin()["verdict"] != "permitted":
+        inner = Write(database, attempt)
+        inner.begin()
+        if inner.verdict["verdict"] != "permitted":
             return {"verdict": inner.verdict}
-        database.execute(f"SAVEPOINT nested; {sql}" + "; ROLLBACK TO nested" * (state == "failed"))
-        return {"verdict": inner.verdict, "result": inner.finish(state)}
+        database.execute(sql)
+        if not has_succeeded:
+            database.execute(f"ROLLBACK TO {SAVEPOINT}")
+        return {"verdict": inner.verdict, "result": finish(inner, has_succeeded)}
 
-    def _clean_up(self) -> None:
-        calls = self.calls
+    def _record_failure(self, failure: Json) -> None:
         if self.has_committed:
-            calls.call("fail_committed", calls.claimed, None, None, None)
-        elif calls.verdict.get("deadline_unix_ms"):
-            calls.call("finish", calls.claimed, None, None, None, "unknown")
+            self.write.fail("committed")
+        elif self.write.verdict.get("deadline_unix_ms"):
+            self.write.fail("unknown")
         # The write may have failed because another transaction holds its locks.
         with suppress(psycopg.errors.LockNotAvailable):
-            calls.call("observe", calls.attempt["grant"])
+            self.write.record_rejection(failure | {"outcome": failure["error"]})
