@@ -1,5 +1,7 @@
 """The freezes that one release leaves in force, and that a later one must enforce and lift."""
 
+import time
+from datetime import datetime, timedelta
 from typing import Any
 
 from harness import Api, Cluster
@@ -11,6 +13,7 @@ from .workload import HOUR_MS, Json, operation_request
 # Each has a lease.
 RESOURCES = {"invoice/1", "order/7", "note/1"}
 RULE = {"scope": "invoice/**", "approval": "per_operation", "approve_within_ms": HOUR_MS}
+PAUSE = timedelta(milliseconds=200)
 
 
 class Freezes:
@@ -29,14 +32,18 @@ class Freezes:
         self._api("agent").call("POST", "/v1/operations", operation_request("invoice/1"))
         self._set("admin", True, "wrong totals", "invoice/**", "note/**")
         self._set("approver", True, "incident 42", "invoice/**")
-        # Release 0.2.0 stores `shop` as it is, and not as a subtree.
+        # The fixtures of 0.2.0 have `shop` as it is, and not as a subtree.
         self._set("approver", True, "größer", "order/7", "shop")
         # The retry has no effect, which a replay must repeat.
         for _ in range(2):
             self._set("admin", False, "notes are not affected", "note/**")
+        self._set("admin", True, "false alarm", "order/7")
+        self._lift(self._status()["freezes"][-1])
+        self._leave_rejected_run()
         if is_whole_tenant:
-            self._api("admin").call("POST", "/v1/gateway/freeze", {"frozen": True, "reason": "leaked key"})
-            self._set("admin", True, "incident 43")
+            for actor, reason in {"admin": "leaked key", "approver": "another leaked key"}.items():
+                self._api(actor).call("POST", "/v1/gateway/freeze", {"frozen": True, "reason": reason})
+                self._set(actor, True, f"incident of the {actor}")
 
         self._record["frozen"] = sorted(RESOURCES if is_whole_tenant else RESOURCES - {"note/1"})
         self._assert_frozen(set(self._record["frozen"]))
@@ -52,10 +59,11 @@ class Freezes:
         assert {freeze["scope"] for freeze in self._status()["freezes"]} - {None} == {"invoice/**"}
         self._assert_frozen(frozen if frozen == RESOURCES else frozen - {"order/7"})
 
-        # Only the command of 0.2.0 lifts the freezes of different incidents without their numbers.
-        self._unfreeze(check=False)
-        status = self._status()
-        if remaining := status["freezes"] + status.get("gateway_freezes", []):
+        # Up to 0.2.0, a further freeze replaced the earlier one, and a rejection paused no run.
+        if "rejected_run" in self._record:
+            self._lift_first_of_two(frozen)
+            self._lift_last_of_rejected_run()
+        if remaining := self._status()["freezes"] + self._status()["gateway_freezes"]:
             self._unfreeze(*(str(freeze["number"]) for freeze in remaining))
         assert (self._status()["freezes"], self._status()["gateway"]) == ([], None)
         self._assert_frozen(set())
@@ -67,6 +75,41 @@ class Freezes:
             for status in (self._record["shown"]["status"], self._status())
         )
         assert_preserved(old, new)
+
+    def _leave_rejected_run(self) -> None:
+        """This run has no lease, so only the record of its rejection pauses it."""
+        run = self._api("orchestrator").call("POST", "/v1/runs", {"name": "once", "lifetime_ms": HOUR_MS})
+        claim = Api(self._urls, run["token"]).send("POST", "/v1/operations", operation_request("invoice/2"))
+        assert claim.status_code == 403, claim.text
+        self._record["rejected_run"] = run["id"]
+
+    def _lift_first_of_two(self, frozen: set[str]) -> None:
+        status = self._status()
+        pairs = [[freeze for freeze in status["freezes"] if freeze["scope"]]]
+        if frozen == RESOURCES:
+            pairs += [
+                [freeze for freeze in status["freezes"] if not freeze["scope"]],
+                status["gateway_freezes"],
+            ]
+
+        for first, second in pairs:
+            assert first["created_by"] != second["created_by"]
+            self._lift(first)
+            remaining = self._status()["freezes"] + self._status()["gateway_freezes"]
+            assert first not in remaining and second in remaining, remaining
+        self._assert_frozen(frozen if frozen == RESOURCES else {"invoice/1"})
+
+    def _lift_last_of_rejected_run(self) -> None:
+        """The run has stayed paused, so the end of its freeze gives it back the time that has passed."""
+
+        def expiry() -> datetime:
+            run = self._api("admin").call("GET", f"/v1/runs/{self._record['rejected_run']}")
+            return datetime.fromisoformat(run["expires_at"])
+
+        before = expiry()
+        time.sleep(2 * PAUSE.total_seconds())
+        self._lift(*self._status()["freezes"])
+        assert expiry() - before > PAUSE
 
     def _create_tenant(self, tenant: str) -> None:
         for role in ("admin", "orchestrator", "approver", "auditor"):
@@ -91,6 +134,10 @@ class Freezes:
 
     def _set(self, actor: str, frozen: bool, reason: str, *scopes: str) -> None:
         self._api(actor).call("POST", "/v1/freeze", {"frozen": frozen, "reason": reason, "scopes": scopes})
+
+    def _lift(self, *freezes: Json) -> None:
+        body = {"frozen": False, "reason": "resolved", "numbers": [freeze["number"] for freeze in freezes]}
+        self._api("admin").call("POST", "/v1/freeze", body)
 
     def _unfreeze(self, *options: str, check: bool = True) -> None:
         self._cluster.cli("unfreeze", *options, token=self._record["tokens"]["admin"], check=check)

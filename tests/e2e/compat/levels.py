@@ -15,5 +15,5 @@ def levels(cluster: Cluster) -> set[float]:
     return {node.metrics()["ringfence_feature_level"] for node in cluster.running}
 
 
-def wait_level_raised(cluster: Cluster) -> None:
-    wait_until(f"all nodes are at level {NEWEST_LEVEL}", lambda: levels(cluster) == {NEWEST_LEVEL})
+def wait_level_raised(cluster: Cluster, level: int = NEWEST_LEVEL) -> None:
+    wait_until(f"all nodes are at level {level}", lambda: levels(cluster) == {level})

@@ -56,7 +56,7 @@ class Shop(MockUpstream):
         super().__init__()
         self.default = self._apply
         self.next_reply: dict[str, Reply] = {}
-        # Contents by path. Writes do not change them.
+        # Contents by path. Writes do not change them, and those below `/records/` have no ETag.
         self.objects: dict[str, str | Json] = {}
         self._applied: list[str] = []
         self._serials = itertools.count(1)
@@ -106,6 +106,8 @@ class Shop(MockUpstream):
     def _read(self, path: str) -> Reply:
         if (content := self.objects.get(path)) is None:
             return Reply(200, {})
+        if path.startswith("/records/"):
+            return Reply(200, content)
         headers = {"ETag": f'"{hashlib.sha256(json.dumps(content).encode()).hexdigest()[:32]}"'}
         return Reply(200, content.encode() if isinstance(content, str) else content, headers)
 

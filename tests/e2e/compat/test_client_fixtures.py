@@ -96,6 +96,12 @@ def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres
         return written <= {record.get("resulting_etag") for record in records}
 
     wait_until("the audit journal has the receipts", delivered)
+    if unsigned := release.read_json("guard-writes.json").get("unsigned_receipt"):
+        records = wait_until(
+            "it has the unsigned one too",
+            lambda: auditor.items("/v1/audit", resource=unsigned["resource"], event="target.receipt"),
+        )
+        assert_preserved(unsigned, records[0])
 
 
 @matrix_since("0.1.0")

@@ -13,6 +13,7 @@ from .releases import matrix_since, matrix_with
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.guarded_writes import GuardedWrites
 from .transparent.ready_jobs import ReadyJobs
+from .transparent.stopped_jobs import StoppedJobs
 from .transparent.upstreams import Upstreams
 from .transparent.waiting_jobs import PAUSED, WaitingJobs
 
@@ -21,6 +22,7 @@ LATER_KINDS = [
     (13, ContinuedJobs, "continued-jobs.json"),
     (14, ReadyJobs, "ready-jobs.json"),
     (15, GuardedWrites, "guarded-writes.json"),
+    (18, StoppedJobs, "stopped-jobs.json"),
 ]
 each_location = pytest.mark.parametrize("location", ["archived", "recent"])
 

@@ -83,6 +83,46 @@ def test_a_rejection_names_the_writers_and_columns_of_old_change_records(db, wri
     assert write(db, request(int(old["current_version"]), "product/1"), handler)["outcome"] == OK
 
 
+@matrix_since("0.3.0")
+def test_the_record_of_a_bulk_statement_outdates_every_row_of_its_table(db, written):
+    for resource, versions in written["bulk"].items():
+        handler = f"UPDATE prices SET label = 'new' WHERE id = {resource.removeprefix('price/')}"
+        assert version(db, resource) == versions["after"]
+
+        [changes] = write(db, request(versions["before"], resource), handler)["changes"]
+        assert [(each["actor"], each["columns"]) for each in changes["edits"]] == [("dee", ["prices.cents"])]
+        assert write(db, request(versions["after"], resource), handler)["outcome"] == OK
+
+        # Compaction merges the row's own records, beside which that of the table must still count once.
+        db.execute("SELECT ringfence.compact(%s)", [resource])
+        assert version(db, resource) == versions["after"] + 1
+
+
+@matrix_since("0.3.0")
+def test_a_soft_delete_still_counts_as_a_deletion(db):
+    def outcome(handler):
+        attempt = request(version(db, "coupon/1"), "coupon/1")
+        rule = {"s": "coupon/**", "a": ["delete"], "apr": True, "deny": True}
+        attempt["grant"] |= {"rules": [rule], "denials": True, "judges_rows": True}
+        return write(db, attempt, handler)["outcome"]
+
+    assert outcome("UPDATE coupons SET deleted_at = now() WHERE id = 1") == "action_not_permitted"
+    assert outcome(edit(1, "coupons")) == OK
+
+
+@matrix_since("0.3.0")
+def test_a_route_that_has_committed_twice_stays_closed_to_agents(db):
+    for route, outcome in {"POST /checkout": "action_not_permitted", "POST /other": OK}.items():
+        assert write(db, request(version(db), undecided_route=route))["outcome"] == outcome
+
+
+@matrix_since("0.3.0")
+def test_a_retry_gets_the_headers_of_a_response_that_was_too_large(db, written):
+    retry = write(db, written["too_large"])
+    assert retry["outcome"] == "answer_too_large"
+    assert dict(retry["kept_headers"])["Ringfence-Created"] == '["coupon/2"]'
+
+
 @matrix_since("0.2.0")
 def test_a_restore_is_noticed_although_a_migration_follows_it(postgres, release):
     migrate(dsn := restore_dump(postgres, release, "protected.sql.xz"))

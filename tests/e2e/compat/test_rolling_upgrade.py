@@ -23,6 +23,8 @@ from .transparent.load import TransparentLoad
 from .transparent.owners import Owners
 from .transparent.protections import Protections
 from .transparent.ready_jobs import ReadyJobs
+from .transparent.rereads import Rereads
+from .transparent.stopped_jobs import StoppedJobs
 from .transparent.undos import Undos
 from .transparent.upstreams import Upstreams
 from .transparent.waiting_jobs import WaitingJobs
@@ -38,6 +40,8 @@ KINDS = [
     ContinuedJobs,
     ReadyJobs,
     GuardedWrites,
+    StoppedJobs,
+    Rereads,
 ]
 
 

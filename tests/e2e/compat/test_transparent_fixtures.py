@@ -17,6 +17,8 @@ from .transparent.jobs import Jobs
 from .transparent.owners import Owners
 from .transparent.protections import Protections
 from .transparent.ready_jobs import ReadyJobs
+from .transparent.rereads import Rereads
+from .transparent.stopped_jobs import StoppedJobs
 from .transparent.undos import Undos
 from .transparent.upstreams import TOOLS, Upstreams
 from .transparent.waiting_jobs import WaitingJobs
@@ -76,6 +78,16 @@ def test_ready_jobs_keep_their_options_and_approvals_keep_their_positions(resume
 @matrix_since("0.1.8")
 def test_read_positions_summaries_and_unapplied_calls_are_kept(resume, release):
     resume(GuardedWrites, release.read_json("guarded-writes.json.xz"))
+
+
+@matrix_since("0.3.0")
+def test_stopped_jobs_keep_their_limits_and_members_and_continue(resume, release):
+    resume(StoppedJobs, release.read_json("stopped-jobs.json.xz"))
+
+
+@matrix_since("0.3.0")
+def test_calls_rejected_bodies_tool_reads_and_parallel_commands_are_kept(resume, release):
+    resume(Rereads, release.read_json("rereads.json.xz"))
 
 
 @pytest.mark.matrix

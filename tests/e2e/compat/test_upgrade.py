@@ -4,7 +4,7 @@ import pytest
 
 from harness import Api, holds_for, reserve_node_ports, wait_until
 
-from .levels import HOLD, levels, wait_level_raised
+from .levels import HOLD, NEWEST_LEVEL, levels, wait_level_raised
 from .load import FencingLoad
 from .peer_traffic import received_snapshot, recorded_frames, start_recording
 from .releases import PREVIOUS
@@ -15,6 +15,8 @@ from .workload import Workload
 
 # Nodes poll each other's feature levels and state digests once a second.
 SEVERAL_POLLS_S = 4
+# A test build advertises this many further levels, which stand in for a new one until a change adds it.
+LEVELS_AHEAD = "RINGFENCE_LEVELS_AHEAD"
 
 
 @pytest.fixture
@@ -137,12 +139,14 @@ def test_all_nodes_roll_back_while_one_holds_the_level(cluster, load, old, binar
 
 @pytest.mark.parametrize("raised_in", ["log", "snapshot"])
 def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(raised_in, cluster, load, old, binaries):
+    raised = max(NEWEST_LEVEL, PREVIOUS.level + 1)
     for node in cluster.nodes:
         node.config["raft.snapshot_every"] = 100 if raised_in == "snapshot" else 200_000
+        node.env[LEVELS_AHEAD] = str(raised - NEWEST_LEVEL)
         restart(cluster, node, binaries, hold=PREVIOUS.level if node.id == 1 else None)
     holds_for("the level is held", lambda: levels(cluster) == {PREVIOUS.level}, SEVERAL_POLLS_S)
     restart(cluster, cluster.nodes[0], binaries)
-    wait_level_raised(cluster)
+    wait_level_raised(cluster, raised)
     # Nodes learn which peer version to offer at their next status poll.
     holds_for("the level stays raised", lambda: min(levels(cluster)) > PREVIOUS.level, SEVERAL_POLLS_S)
     load.wait_progress()
@@ -151,12 +155,13 @@ def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(raised_in, clu
 
     node = cluster.followers()[0]
     node.stop()
-    node.binaries = old
+    node.binaries, ahead = old, node.env.pop(LEVELS_AHEAD)
     assert node.start().process.wait() != 0
     reason = node.log.splitlines()[-1]
     assert "feature level" in reason, node.log
     assert "wipe" not in reason, node.log
 
+    node.env[LEVELS_AHEAD] = ahead
     restart(cluster, node, binaries)
     load.wait_progress()
     assert max(peer_versions(node)) >= PREVIOUS.peer_version

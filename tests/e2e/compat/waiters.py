@@ -18,6 +18,7 @@ WAIT_MS = 300_000
 # The waiters that are granted together. `behind` conflicts with no holder, but only with earlier waiters.
 ORDER = [["first"], ["reader-1", "reader-2"], ["job"], ["subtree"], ["behind"], ["continued"]]
 POOL_ORDER = [["first"], ["with-fixed"], ["job"]]
+MEMBERS_ORDER = [["several"], ["single", "job"]]
 
 
 class Waiters:
@@ -69,6 +70,23 @@ class Waiters:
         self._wait_for_lease("with-fixed", "repo/one", pool=pool)
         self._wait("job", "orchestrator", "/v1/assignments", self._job("job", "repo/two") | {"pool": pool})
 
+    def leave_members(self, tenant: str) -> None:
+        """The holder has two members of a pool, and a waiter for three has reserved the only free one."""
+        self._create_tenant(tenant)
+        self._record["order"] = MEMBERS_ORDER
+        self._set_rule({"scope": "gpu/0", "lease": "forbidden"})
+        pool = lease_request(*(f"gpu/{number}" for number in range(4)))["write_set"]
+
+        held = self._create_run("holder").call("POST", "/v1/leases", lease_request(pool=pool, pool_count=2))
+        assert held["members"] == ["gpu/1", "gpu/2"], held
+        self._record["leases"]["holder"] = held["id"]
+        self._wait_for_lease("several", pool=pool, pool_count=3)
+        assert self._lease("several")["skipped"] == ["gpu/0"]
+        self._wait_for_lease("single", "gpu/3")
+        job = self._job("job", "repo/one") | {"pool": pool, "pool_count": 2}
+        self._wait("job", "orchestrator", "/v1/assignments", job)
+        self._record["members"] = {"several": ["gpu/1", "gpu/2", "gpu/3"], "job": ["gpu/1", "gpu/2"]}
+
     def save(self) -> Json:
         shown = {state: self._list(state) for state in ("held", "waiting")}
         assert len(shown["waiting"]) == sum(map(len, self._order)), shown
@@ -98,16 +116,15 @@ class Waiters:
             assert all(each["state"] == "held" and each["fence"] > fence for each in holders), holders
             waiting = waiting[len(group) :]
 
+        for name, members in self._record.get("members", {}).items():
+            assert self._lease(name)["members"] == members, name
+
     # The next three leave decisions in the log, which a later queue must repeat when it replays them.
 
     def _grant_despite_a_new_rule(self) -> None:
         self._hold("early", "ruled/a")
         self._wait_for_lease("ruled", "ruled/a")
-
-        admin = self._api("admin")
-        headers = admin.headers | {"If-Match": admin.send("GET", "/v1/policies").headers["etag"]}
-        rules = {"rules": [{"scope": "ruled/**", "lease": "forbidden"}]}
-        HTTP.put(f"{self._urls[0]}/v1/policies", headers=headers, json=rules).raise_for_status()
+        self._set_rule({"scope": "ruled/**", "lease": "forbidden"})
         self._release("early")
         del self._record["requests"]["ruled"]
 
@@ -141,6 +158,11 @@ class Waiters:
     def _create_tenant(self, tenant: str) -> None:
         for role in ("admin", "orchestrator"):
             self._record["tokens"][role] = self._cluster.role(role, tenant=tenant).token
+
+    def _set_rule(self, rule: Json) -> None:
+        admin = self._api("admin")
+        headers = admin.headers | {"If-Match": admin.send("GET", "/v1/policies").headers["etag"]}
+        HTTP.put(f"{self._urls[0]}/v1/policies", headers=headers, json={"rules": [rule]}).raise_for_status()
 
     def _hold(self, name: str, scope: str) -> None:
         self._record["leases"][name] = self._create_run(name).acquire(scope, ttl_ms=HOUR_MS)["id"]

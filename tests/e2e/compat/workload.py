@@ -291,6 +291,16 @@ class Workload:
         lease = self._record("holder", "/v1/leases", lease_request("app/pool/fixed", pool=pool))
         assert lease["chosen"] == "app/pool/b", lease
 
+        pool = lease_request("app/pool/c", "app/rival", "app/pool/d")["write_set"]
+        lease = self._record("holder", "/v1/leases", lease_request(pool=pool, pool_count=2))
+        assert lease["members"] == ["app/pool/c", "app/pool/d"], lease
+
+        job = {"job": "train", "strict": True, "write_set": lease_request("app/trained")["write_set"]}
+        job |= {"pool": lease_request("app/pool/e", "app/pool/f")["write_set"], "pool_count": 2}
+        job |= {"max_attempts": 3, "expires_in_ms": HOUR_MS}
+        # The key of this request belongs to its `take`.
+        self._record("orchestrator", "/v1/assignments", job | {"take": {"strict": True, "ttl_ms": HOUR_MS}})
+
     def _job_of_a_worker(self) -> None:
         token = self._record("admin", "/v1/tokens", {"name": "pool-1", "role": "worker"})
         self.tokens["worker"] = token["secret"]

@@ -15,9 +15,7 @@ from .openapi_compat import breaking_changes
 EXTENSIBLE = {"WatchEvent", "ErrorCode", "WaitCauseKind"}
 
 # Reported changes that break no supported client, as {glob pattern: reason}.
-ACCEPTED: dict[str, str] = {
-    "* /v1/policies 200 * .require items: enum changed *": "only an admin adds `max_attempts` to a rule",
-}
+ACCEPTED: dict[str, str] = {}
 
 
 def baseline():

@@ -10,6 +10,7 @@ from ..transparent.actors import Actors, new_record
 from ..transparent.continued_jobs import ContinuedJobs
 from ..transparent.guarded_writes import GuardedWrites
 from ..transparent.ready_jobs import ReadyJobs
+from ..transparent.stopped_jobs import StoppedJobs
 from ..transparent.upstreams import Upstreams
 from ..transparent.waiting_jobs import WaitingJobs
 from ..workload import Json
@@ -22,6 +23,7 @@ KINDS: dict[str, type[Actors]] = {
     "continued-jobs": ContinuedJobs,
     "ready-jobs": ReadyJobs,
     "guarded-writes": GuardedWrites,
+    "stopped-jobs": StoppedJobs,
 }
 # A test build then archives a job when it ends, and not after a thousand others that would fill the fixture.
 SMALL_CACHE = "RINGFENCE_SMALL_ARCHIVE_CACHE"

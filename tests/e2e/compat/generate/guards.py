@@ -6,10 +6,14 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
-from harness import Cluster, Postgres, Service
+import psycopg
+
+from guard.protected_tables.support import admit
+from guard.sql.support import attempt_for, value
+from harness import Api, Cluster, Postgres, Service
 
 from ..targets import SLED, TARGETS, SledService, Target
-from ..workload import Json, Workload
+from ..workload import HOUR_MS, Json, Workload
 from .files import pack, write_bytes, write_json
 
 # Lines that only some versions of PostgreSQL accept, and the versions of this installation.
@@ -48,6 +52,7 @@ def write(cluster: Cluster, workload: Workload, output: Path) -> None:
         # With its token revoked, the service leaves the signed receipts in the outbox.
         admin.call("DELETE", f"/v1/tokens/{token['id']}")
         writes["postgres"] = populate(TARGETS["postgres"], service)
+        writes["unsigned_receipt"] = _post_unsigned_receipt(dsn, workload.api("holder"))
         writes["version_floor"] = int(postgres.sql(dsn, "SELECT ringfence.skip_versions()"))
         write_bytes(output / "guard.sql.xz", dump(postgres, dsn))
 
@@ -55,3 +60,15 @@ def write(cluster: Cluster, workload: Workload, output: Path) -> None:
     writes["sled"] = populate(SLED, sled.start())
     pack(output / "guard.sled.tar.xz", [Path(sled.db)])
     write_json(output / "guard-writes.json", writes)
+
+
+def _post_unsigned_receipt(dsn: str, run: Api) -> Json:
+    """Write as the guards in Python and TypeScript do, which leave their receipts as JSON."""
+    lease = run.acquire("release/unsigned", ttl_ms=HOUR_MS)
+    receipt = {"stage": "completed", "resource": "release/unsigned", "action": "deploy", "status": 200}
+    receipt |= {"run": lease["run"], "lease": lease["id"], "fence": lease["fence"]}
+    with psycopg.connect(dsn, autocommit=True) as db:
+        with db.transaction():
+            admit(db, attempt_for(lease, action="deploy")).finish(receipt=receipt)
+        assert value(db, "SELECT count(*) FROM ringfence.outbox WHERE topic = 'ringfence/receipts/2'") == 1
+    return receipt

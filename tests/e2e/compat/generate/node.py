@@ -79,6 +79,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         _write_client_frames(node, in_log, output)
         stack.enter_context(closing(Waiters(cluster))).leave("queue")
         stack.enter_context(closing(Waiters(cluster))).leave_pools("pools")
+        stack.enter_context(closing(Waiters(cluster))).leave_members("members")
         cluster.cli("cluster", "backup", output / "cluster.backup")
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+from psycopg.types.json import Jsonb
 
 from guard.protected_tables import support
 from guard.protected_tables.inventory import DELETE, PRICE, Inventory
@@ -12,6 +13,7 @@ from guard.protected_tables.support import edit, request, version
 from guard.sql.support import value
 from harness import Postgres
 
+from ..workload import Json
 from .build import Build
 from .files import write_bytes, write_json
 from .guards import dump
@@ -38,6 +40,14 @@ OTHER_TABLES = """
     CREATE TABLE products (id integer PRIMARY KEY, name text, cents integer, stock integer);
     INSERT INTO products VALUES (1);
     SELECT ringfence.protect('products', 'product/{id}');
+
+    CREATE TABLE prices (id integer PRIMARY KEY, cents integer DEFAULT 0, label text);
+    INSERT INTO prices SELECT generate_series(1, 1010);
+    SELECT ringfence.protect('prices', 'price/{id}');
+
+    CREATE TABLE coupons (id integer PRIMARY KEY, body text DEFAULT '', deleted_at timestamptz);
+    INSERT INTO coupons VALUES (1);
+    SELECT ringfence.protect('coupons', 'coupon/{id}', soft_delete => '{deleted_at}');
 
     CREATE TABLE visits (path text);
     SELECT ringfence.exclude('visits');"""
@@ -72,6 +82,9 @@ def write(build: Build, _scratch: Path, output: Path) -> None:
             assert all(versions.values()) and all(retired.values()), (versions, retired)
 
             changes = _change_product(db)
+            bulk = _change_all_prices(db)
+            too_large = _leave_record_without_response(db)
+            db.execute("SELECT ringfence.note_repeated_commits('POST /checkout')")
             inventory = Inventory(db)
             approved = [
                 {"handler": handler, "attempt": inventory.approve(inventory.attempt(held), handler)}
@@ -80,10 +93,30 @@ def write(build: Build, _scratch: Path, output: Path) -> None:
             summary = inventory.summary(PRICE)
 
         write_bytes(output / "protected.sql.xz", dump(postgres, dsn))
-    written = {"attempt": attempt, "escaped": escaped, "versions": versions, "retired": retired}
-    write_json(
-        output / "protected.json", written | {"approved": approved, "summary": summary, "changes": changes}
+    written: Json = {"attempt": attempt, "escaped": escaped, "versions": versions, "retired": retired}
+    written |= {"approved": approved, "summary": summary, "changes": changes}
+    write_json(output / "protected.json", written | {"bulk": bulk, "too_large": too_large})
+
+
+def _change_all_prices(db: psycopg.Connection) -> Any:
+    """Leave one change record for a bulk statement, and return the versions of two rows around it."""
+    # The statement leaves out the second, which counts as changed all the same.
+    resources, records = ("price/1", "price/1010"), "SELECT count(*) FROM ringfence.changes"
+    before, count = {resource: version(db, resource) for resource in resources}, value(db, records)
+    db.execute(
+        "BEGIN; SET LOCAL ringfence.actor = 'dee'; UPDATE prices SET cents = 5 WHERE id < 1010; COMMIT"
     )
+    assert value(db, records) == count + 1
+    return {resource: {"before": before[resource], "after": version(db, resource)} for resource in resources}
+
+
+def _leave_record_without_response(db: psycopg.Connection) -> Any:
+    attempt = request(None, "coupon/2")
+    with db.transaction():
+        admitted = support.admit(db, attempt)
+        db.execute("INSERT INTO coupons VALUES (2)")
+        admitted.finish(status=None, body=None, headers=Jsonb([["Ringfence-Created", '["coupon/2"]']]))
+    return attempt
 
 
 def _change_product(db: psycopg.Connection) -> Any:

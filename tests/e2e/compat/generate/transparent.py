@@ -13,6 +13,8 @@ from ..transparent.jobs import Jobs
 from ..transparent.owners import Owners
 from ..transparent.protections import Protections
 from ..transparent.ready_jobs import ReadyJobs
+from ..transparent.rereads import Rereads
+from ..transparent.stopped_jobs import StoppedJobs
 from ..transparent.undos import Undos
 from ..transparent.upstreams import Upstreams
 from ..transparent.waiting_jobs import WaitingJobs
@@ -30,6 +32,8 @@ KINDS: dict[str, type[Actors]] = {
     "continued-jobs": ContinuedJobs,
     "ready-jobs": ReadyJobs,
     "guarded-writes": GuardedWrites,
+    "stopped-jobs": StoppedJobs,
+    "rereads": Rereads,
 }
 
 

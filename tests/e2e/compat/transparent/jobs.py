@@ -131,6 +131,10 @@ class Jobs(Actors):
     def _end(self, job: str, verb: str) -> None:
         self._actor(job).call("POST", f"{self._path(job)}/{verb}", {})
 
+    def _fail(self, job: str) -> None:
+        worker = self._show(job)["attempts"][-1]["run"]
+        self._actor(job).call("POST", f"/v1/runs/{worker}/end", {"reason": "failed"})
+
     def _run_step(self, job: str, step: str, undoes: str | None = None) -> None:
         self._execute(job, self._ticket(job, self._begin(job, step, undoes)))
         self._report(job, end={"step": step, "result": RESULT})
@@ -145,6 +149,10 @@ class Jobs(Actors):
 
     def _show(self, job: str) -> Any:
         return self._actor("orchestrator").call("GET", self._path(job))
+
+    def _listed(self, state: str) -> Json:
+        jobs, prefix = self._actor("orchestrator").items("/v1/assignments", state=state), f"{self._prefix}-"
+        return {each["job"].removeprefix(prefix): each for each in jobs if each["job"].startswith(prefix)}
 
     def _path(self, job: str) -> str:
         return f"/v1/assignments/{self._record['assignments'][job]}"

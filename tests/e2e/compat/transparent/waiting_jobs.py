@@ -53,14 +53,12 @@ class WaitingJobs(Jobs):
     def _leave_stuck(self) -> None:
         self._start("abandoned", expires_in_ms=3000)
         self._run_step("abandoned", "first")
-        worker = self._show("abandoned")["attempts"][-1]["run"]
-        self._actor("abandoned").call("POST", f"/v1/runs/{worker}/end", {"reason": "failed"})
+        self._fail("abandoned")
 
         self._start("repeated")
         self._run_step("repeated", "first")
         self._report("repeated", repeat="first")
-        worker = self._show("repeated")["attempts"][-1]["run"]
-        self._actor("repeated").call("POST", f"/v1/runs/{worker}/end", {"reason": "failed"})
+        self._fail("repeated")
 
     def _resume_stuck(self) -> None:
         self._resolve("repeated", "first", outcome="done")
@@ -168,7 +166,3 @@ class WaitingJobs(Jobs):
     def _resolve(self, job: str, step: str, **decision: str) -> None:
         body = {"step": step, "evidence": "ticket 4711", **decision}
         self._actor("approver").call("POST", f"{self._path(job)}/resolve", body)
-
-    def _listed(self, state: str) -> Json:
-        jobs, prefix = self._actor("orchestrator").items("/v1/assignments", state=state), f"{self._prefix}-"
-        return {each["job"].removeprefix(prefix): each for each in jobs if each["job"].startswith(prefix)}
