@@ -6,16 +6,8 @@ use crate::{
     server::{Server, free_port, version},
 };
 use anyhow::{Context, Result, bail, ensure};
-use std::{
-    fs,
-    os::unix::{
-        fs::{MetadataExt, chown},
-        process::CommandExt,
-    },
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use ringfence_testkit::postgres::{programs, unprivileged};
+use std::{fs, path::Path, time::Duration};
 use tokio::task::JoinSet;
 use tokio_postgres::{Client as Connection, NoTls, Statement};
 
@@ -48,14 +40,14 @@ impl Postgres {
     pub(super) async fn start(directory: &Path) -> Result<Self> {
         let directory = directory.join("postgresql");
         fs::create_dir(&directory)?;
-        let programs = bin_dir()?;
-        let output = unprivileged(&programs.join("initdb"), &directory)?
+        let programs = programs().context("PostgreSQL is missing: run bench/peers")?;
+        let output = unprivileged(&programs.join("initdb"), &directory)
             .args(["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--pgdata"])
             .arg(directory.join("data"))
             .output()?;
         ensure!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
         let port = free_port()?;
-        let mut command = unprivileged(&programs.join("postgres"), &directory)?;
+        let mut command = unprivileged(&programs.join("postgres"), &directory);
         command.arg("-D").arg(directory.join("data")).arg("-k").arg(&directory);
         command.args([
             "-c",
@@ -106,33 +98,6 @@ impl Postgres {
         }
         Ok(Box::new(session))
     }
-}
-
-/// Builds a command that runs as `nobody` if this process is root, because PostgreSQL refuses to run as root.
-fn unprivileged(program: &Path, directory: &Path) -> Result<Command> {
-    let mut command = Command::new(program);
-    if fs::metadata("/proc/self")?.uid() == 0 {
-        let users = fs::read_to_string("/etc/passwd")?;
-        let nobody = users
-            .lines()
-            .find(|line| line.starts_with("nobody:"))
-            .context("user `nobody` not found in /etc/passwd")?;
-        let ids: Vec<u32> = nobody.split(':').skip(2).take(2).map(str::parse).collect::<Result<_, _>>()?;
-        let [user, group] = ids[..] else { anyhow::bail!("user `nobody` has no UID or GID in /etc/passwd") };
-        chown(directory, Some(user), Some(group))?;
-        command.uid(user).gid(group);
-    }
-    command.current_dir(directory);
-    Ok(command)
-}
-
-/// Finds the directory of `postgres` and `initdb`. Debian installs them per version, outside `PATH`.
-fn bin_dir() -> Result<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let mut directories = versions.map(|version| version.path().join("bin"));
-    directories
-        .find(|directory| directory.join("initdb").is_file())
-        .context("PostgreSQL is missing: run bench/peers")
 }
 
 /// A connection and the task that drives it.

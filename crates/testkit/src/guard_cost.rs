@@ -262,7 +262,7 @@ impl PostgresCosts {
 
 /// Measures the `UPDATE` with and without the guard.
 pub async fn on_postgres(connections: i64) -> PostgresCosts {
-    let config = server::fresh_database().await;
+    let config = server::empty_database().await;
     let mut db = server::connect(&config).await.unwrap();
     // The test server disables fsync, but a production server does not.
     db.batch_execute("ALTER SYSTEM SET fsync = on").await.unwrap();

@@ -82,7 +82,7 @@ impl<'a> Deployer<'a> {
 
 /// Starts the service with a dedicated database and a token for submitting receipts.
 async fn releases(local: &Local) -> Service {
-    let database = postgres::fresh_database().await;
+    let database = postgres::empty_database().await;
     let token = local.cluster_json()["tokens"]["target"].as_str().unwrap().to_owned();
     Service::start_on(&postgres::dsn(&database), "releases", local, &format!("--token {token}"))
 }

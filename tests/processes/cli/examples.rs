@@ -227,7 +227,7 @@ fn path_aliases_are_one_resource_and_no_update_is_lost() {
 
 #[tokio::test]
 async fn release_requires_an_immutable_artifact_and_the_current_version() {
-    let database = postgres::fresh_database().await;
+    let database = postgres::empty_database().await;
     let local = Local::start();
     let service = Service::start_on(&postgres::dsn(&database), "releases", &local, "");
     plays_safe(&local, &service, "releases");

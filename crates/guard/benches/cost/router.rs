@@ -13,7 +13,7 @@ use ringfence_guard::{
     postgres,
     testing::TestGrants,
 };
-use ringfence_testkit::postgres::{dsn, fresh_database};
+use ringfence_testkit::postgres::{dsn, empty_database};
 use sqlx::{PgConnection, PgPool, query, raw_sql};
 use std::time::{Duration, Instant};
 use tower_service::Service;
@@ -88,7 +88,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
 }
 
 pub(crate) async fn measure() -> Vec<Medians> {
-    let url = format!("postgres://?{}", dsn(&fresh_database().await).replace(' ', "&"));
+    let url = format!("postgres://?{}", dsn(&empty_database().await).replace(' ', "&"));
     let pool = postgres::sqlx::pool_options().connect(&url).await.unwrap();
     postgres::sqlx::migrate(pool.begin().await.unwrap()).await.unwrap();
     raw_sql(TABLE).execute(&pool).await.unwrap();

@@ -105,8 +105,7 @@ impl Bench for Postgres {
 
     fn fresh() -> Self {
         wait(async {
-            let mut client = server::connect(&server::fresh_database().await).await.unwrap();
-            postgres::migrate(&mut client).await.unwrap();
+            let client = server::connect(&server::migrated_database().await).await.unwrap();
             client
                 .batch_execute("CREATE TABLE number (value bigint); INSERT INTO number VALUES (0)")
                 .await
@@ -260,28 +259,24 @@ macro_rules! on_every_store {
         mod memory {
             $( #[test] fn $name() { super::$name::<ringfence_guard::MemoryStore<i64>>(); } )*
         }
-        /// Runs all cases in one test so that they share a server. Each needs a migrated database, which is slow,
-        /// so the cases take turns with the three drivers, starting with the one at `first`.
-        fn on_drivers_from(first: usize) {
-            let cases = [$((stringify!($name), [
-                $name::<crate::conformance::Postgres> as fn(),
-                $name::<crate::with_sqlx::Sqlx>,
-                $name::<crate::conformance::WithinPostgres>,
-            ])),*];
-            for (turn, (name, drivers)) in (first..).zip(cases) {
-                println!("{name} on driver {}", turn % drivers.len());
-                drivers[turn % drivers.len()]();
-            }
+        /// Runs all cases in one test, so that they share a server.
+        fn run_all_on<S: crate::conformance::Bench>() {
+            $(
+                println!("{}", stringify!($name));
+                $name::<S>();
+            )*
         }
         #[test]
         fn on_postgres() {
-            on_drivers_from(0);
+            run_all_on::<crate::conformance::Postgres>();
         }
-        mod matrix {
-            #[test]
-            fn on_the_other_drivers_of_postgres() {
-                (1..3).for_each(super::on_drivers_from);
-            }
+        #[test]
+        fn on_postgres_with_sqlx() {
+            run_all_on::<crate::with_sqlx::Sqlx>();
+        }
+        #[test]
+        fn on_postgres_in_transactions_of_the_service() {
+            run_all_on::<crate::conformance::WithinPostgres>();
         }
         mod sqlite_store {
             $( #[test] fn $name() { super::$name::<rusqlite::Connection>(); } )*

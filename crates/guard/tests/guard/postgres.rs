@@ -3,7 +3,7 @@ use crate::{
     cluster::Cluster,
     conformance::{attempt, key, wait},
     prepared::Ready,
-    server::{connect, fresh_database},
+    server::{connect, empty_database, migrated_database},
 };
 use ringfence_guard::{
     Admitted, Attempt, Claimed, Command, Done, Expected, ExternalEffect, Guard, GuardError, Outcome,
@@ -32,9 +32,8 @@ pub(crate) const VERSION: &str = "SELECT version FROM docs WHERE id = $1";
 
 /// Creates a migrated database and connects to it.
 pub(crate) async fn prepared() -> (Config, Client) {
-    let config = fresh_database().await;
-    let mut client = connect(&config).await.unwrap();
-    migrate(&mut client).await.unwrap();
+    let config = migrated_database().await;
+    let client = connect(&config).await.unwrap();
     client.batch_execute(TABLES).await.unwrap();
     (config, client)
 }
@@ -430,10 +429,28 @@ fn isolation_level_with_a_stale_snapshot_is_rejected() {
     });
 }
 
+/// The other tests use such a copy. If the guard took it for a restored backup, they would miss the usual case.
+#[test]
+fn copy_of_the_migrated_template_looks_like_a_new_database() {
+    const STATE: &str = "
+        SELECT concat_ws(' ', history.timeline = ringfence.timeline(), first_start_unix_ms = ringfence.server_start_ms(),
+            server_start = pg_postmaster_start_time(), to_jsonb(history) - 'timeline' - 'database_id',
+            (SELECT array_agg(step ORDER BY step) FROM ringfence.migrations), ringfence.last_start(0))
+        FROM ringfence.history, ringfence.installation";
+    wait(async {
+        let mut new = connect(&empty_database().await).await.unwrap();
+        migrate(&mut new).await.unwrap();
+        let copy = connect(&migrated_database().await).await.unwrap();
+
+        let state = async |db: &Client| db.query_one(STATE, &[]).await.unwrap().get::<_, String>(0);
+        assert_eq!(state(&copy).await, state(&new).await);
+    });
+}
+
 #[test]
 fn migration_is_safe_to_run_concurrently_and_preserves_a_newer_schema() {
     wait(async {
-        let config = fresh_database().await;
+        let config = empty_database().await;
         let mut processes = JoinSet::new();
         for _ in 0..4 {
             let config = config.clone();
@@ -452,7 +469,7 @@ fn other_writers_continue_while_a_migration_waits_for_a_long_transaction() {
     const IS_WAITING: &str =
         "SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'ringfence.changes'::regclass AND NOT granted)";
     wait(async {
-        let config = fresh_database().await;
+        let config = empty_database().await;
         let (report, person) = (connect(&config).await.unwrap(), connect(&config).await.unwrap());
         report.batch_execute(&postgres::STEPS[..17].concat()).await.unwrap();
         report.batch_execute("BEGIN; TABLE ringfence.changes").await.unwrap();

@@ -2,7 +2,7 @@
 use crate::{
     cluster::Cluster,
     conformance::{Bench, attempt, wait},
-    server::fresh_database,
+    server::{empty_database, migrated_database, socket_directory},
 };
 use ringfence_guard::{
     Admitted, Attempt, Done, Expected, Guard, GuardError, Outcome, Preconditions, Version, Write,
@@ -14,7 +14,7 @@ use sqlx::{
     postgres::{PgConnectOptions, PgSslMode},
     query, raw_sql,
 };
-use tokio_postgres::config::Host;
+use tokio_postgres::Config;
 
 const DOCS: &str = "CREATE TABLE docs (id text PRIMARY KEY, version bigint NOT NULL, value bigint NOT NULL);
     INSERT INTO docs VALUES ('docs/a', 1, 0)";
@@ -51,20 +51,16 @@ impl Bench for Sqlx {
     }
 }
 
-/// Creates a database, and returns the options with which sqlx connects to it.
-pub(crate) async fn empty_database() -> PgConnectOptions {
-    let config = fresh_database().await;
-    let [Host::Unix(directory)] = config.get_hosts() else {
-        panic!("the server of the tests listens in a folder");
-    };
-    let options = PgConnectOptions::new_without_pgpass().socket(directory).username("postgres");
+/// Returns the options with which sqlx connects to a database.
+pub(crate) fn connect_options(config: &Config) -> PgConnectOptions {
+    let options =
+        PgConnectOptions::new_without_pgpass().socket(socket_directory(config)).username("postgres");
     options.ssl_mode(PgSslMode::Disable).database(config.get_dbname().unwrap())
 }
 
 /// Connects to a new, migrated database with these tables.
 pub(crate) async fn prepared(tables: &'static str) -> PgConnection {
-    let mut db = PgConnection::connect_with(&empty_database().await).await.unwrap();
-    postgres::sqlx::migrate(db.begin().await.unwrap()).await.unwrap();
+    let mut db = PgConnection::connect_with(&connect_options(&migrated_database().await)).await.unwrap();
     raw_sql(tables).execute(&mut db).await.unwrap();
     db
 }
@@ -88,6 +84,17 @@ async fn set(
     let update = query(UPDATE).bind("docs/a").bind(value).bind(&expected);
     let row = write.fenced_update(&expected, update, query(VERSION).bind("docs/a")).await;
     write.finish(row.and_then(|row| Ok(WriteResponse::new(204).at(row.try_get(0)?)))).await
+}
+
+#[test]
+fn empty_database_is_migrated_through_sqlx() {
+    wait(async {
+        let mut db = PgConnection::connect_with(&connect_options(&empty_database().await)).await.unwrap();
+        postgres::sqlx::migrate(db.begin().await.unwrap()).await.unwrap();
+
+        let last = query("SELECT max(step) FROM ringfence.migrations").fetch_one(&mut db).await.unwrap();
+        assert_eq!(usize::try_from(last.get::<i32, _>(0)), Ok(postgres::STEPS.len()));
+    });
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! A shop with its own database, and the requests of a person and an agent.
 use crate::{
     cluster::{Cluster, NOW_S},
-    with_sqlx::empty_database,
+    server::migrated_database,
+    with_sqlx::connect_options,
 };
 use axum::{
     Json,
@@ -106,14 +107,14 @@ impl Shop {
     }
 
     pub(super) async fn on(options: sqlx::postgres::PgPoolOptions, routes: GuardedRouter<PgPool>) -> Self {
-        Self::build(options, empty_database().await, routes, |guard| guard).await
+        Self::build(options, connect_options(&migrated_database().await), routes, |guard| guard).await
     }
 
     /// Like `without_protection`. The receipts stay in the outbox, and an agent outwaits the locks of a slow machine.
     pub(super) async fn with_receipts(routes: GuardedRouter<PgPool>) -> Self {
         let sign = |guard: Guard| guard.with_receipts(Signer25519::from_seed(&[9; 32]));
-        let database =
-            empty_database().await.options([("deadlock_timeout", "5min"), ("lock_timeout", "1min")]);
+        let database = connect_options(&migrated_database().await)
+            .options([("deadlock_timeout", "5min"), ("lock_timeout", "1min")]);
         Self::build(postgres::sqlx::pool_options(), database, routes, sign).await
     }
 
@@ -124,7 +125,6 @@ impl Shop {
         configure: fn(Guard) -> Guard,
     ) -> Self {
         let pool = options.max_connections(CONNECTIONS).connect_with(database).await.unwrap();
-        postgres::sqlx::migrate(pool.begin().await.unwrap()).await.unwrap();
         raw_sql(TABLES).execute(&pool).await.unwrap();
 
         let cluster = Cluster::new();
