@@ -33,6 +33,7 @@ use std::{
     cell::Cell,
     num::NonZero,
     ops::Range,
+    panic::{catch_unwind, resume_unwind},
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
     thread,
@@ -152,7 +153,14 @@ fn run_all(seeds: &Range<u64>) -> Summary {
             if !seeds.contains(&seed) {
                 return total;
             }
-            total.add(&run(seed));
+            match catch_unwind(|| run(seed)) {
+                Ok(summary) => total.add(&summary),
+                Err(panic) => {
+                    // The test has failed, so the other threads need not start further seeds.
+                    next.store(seeds.end, Ordering::Relaxed);
+                    resume_unwind(panic);
+                }
+            }
         }
     };
     thread::scope(|scope| {
@@ -160,7 +168,7 @@ fn run_all(seeds: &Range<u64>) -> Summary {
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         let mut total = Summary::default();
         for thread in threads {
-            total.add(&thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            total.add(&thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
         }
         total
     })
