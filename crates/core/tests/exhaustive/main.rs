@@ -72,40 +72,35 @@ fn no_interleaving_with_one_fault_breaks_a_guarantee() {
     check(&[APPROVED], &[Event::Approved, Event::BothLanded, Event::Queued, Event::Replayed, Event::Stale]);
 }
 
-/// Further kinds of writes, each with one fault.
-mod matrix {
-    use super::*;
+#[test]
+fn no_write_starts_before_an_earlier_one_has_settled() {
+    // A write needs two ticks to settle after a crash.
+    check(&[Scenario { ticks: 2, ..READ_FIRST }], &[Event::StartedAfterSettling]);
+}
 
-    #[test]
-    fn no_write_starts_before_an_earlier_one_has_settled() {
-        // A write needs two ticks to settle after a crash.
-        check(&[Scenario { ticks: 2, ..READ_FIRST }], &[Event::StartedAfterSettling]);
-    }
+#[test]
+fn a_holder_does_not_write_after_its_lease() {
+    check(&[HOLDER], &[Event::LeaseLost]);
+}
 
-    #[test]
-    fn a_holder_does_not_write_after_its_lease() {
-        check(&[HOLDER], &[Event::LeaseLost]);
-    }
+#[test]
+fn a_write_with_a_key_has_one_effect() {
+    check(&[KEYED], &[Event::Followed, Event::Replayed]);
+}
 
-    #[test]
-    fn a_write_with_a_key_has_one_effect() {
-        check(&[KEYED], &[Event::Followed, Event::Replayed]);
-    }
+#[test]
+fn a_resent_write_keeps_its_order() {
+    check(&[REPEATABLE], &[Event::Resent]);
+}
 
-    #[test]
-    fn a_resent_write_keeps_its_order() {
-        check(&[REPEATABLE], &[Event::Resent]);
-    }
+#[test]
+fn a_creation_has_one_effect() {
+    check(&[CREATE], &[Event::Replayed]);
+}
 
-    #[test]
-    fn a_creation_has_one_effect() {
-        check(&[CREATE], &[Event::Replayed]);
-    }
-
-    #[test]
-    fn an_outside_change_is_not_overwritten() {
-        check(&[Scenario { ticks: 0, ..OUTSIDE }], &[Event::PinFailed]);
-    }
+#[test]
+fn an_outside_change_is_not_overwritten() {
+    check(&[Scenario { ticks: 0, ..OUTSIDE }], &[Event::PinFailed]);
 }
 
 #[test]
