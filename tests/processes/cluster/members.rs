@@ -276,7 +276,8 @@ async fn only_empty_nodes_can_join_and_membership_changes_do_not_overlap() {
     ] {
         assert_eq!(code(operator.add_member(&spec).await), Some(ErrorCode::InvalidTransition), "{spec:?}");
     }
-    assert!(operator.add_member(&member_spec(&cluster, newcomer)).await.unwrap().body.voter);
+    let voter = member_spec(&cluster, newcomer);
+    until(async || operator.add_member(&voter).await.unwrap().body.voter.then_some(())).await;
 
     // A node that accepts connections but never responds keeps the first change in progress.
     let silent = cluster.spawn_newcomer();

@@ -149,8 +149,8 @@ async fn restore_issues_higher_fences_and_rejects_the_old_incarnation() {
     cluster.kill(2);
     cluster.wipe(2);
     cluster.spawn(2, false);
-    let joined = until(async || operator.add_member(&second).await.ok()).await.body;
-    assert!(joined.voter);
+    // While the node catches up, the response is 202, and the request must be sent again.
+    until(async || operator.add_member(&second).await.ok()?.body.voter.then_some(())).await;
     assert_eq!(status(&cluster, 2).await.incarnation, after.incarnation);
 }
 
