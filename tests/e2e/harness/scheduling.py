@@ -17,6 +17,8 @@ T = TypeVar("T")
 ROOT = "tests/e2e/"
 # The modules `test_NAME*.py` form the group NAME.
 SERVER_GROUPS = ["kubernetes", "s3"]
+# The start of the name of such a server's directory.
+SHARED_DIRECTORY = "shared"
 # A unit of work takes no further module once it has this many cases.
 UNIT_CASES = 250
 # A group that starts late and runs long would leave the other workers idle. The rest follow by name.
@@ -99,7 +101,7 @@ def shared_in_group(run: Callable[[Path], AbstractContextManager[T]], paths: pyt
     A session fixture would keep an idle server, which still uses CPU time, until the worker exits.
     """
     if run not in _servers:
-        _servers[run] = _running.enter_context(run(paths.mktemp("server")))
+        _servers[run] = _running.enter_context(run(paths.mktemp(SHARED_DIRECTORY)))
         _running.callback(_servers.pop, run)
     return cast(T, _servers[run])
 
