@@ -4,7 +4,7 @@ import itertools
 import json
 import socket
 import time
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -13,6 +13,7 @@ from typing import Any
 import httpx
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
+from harness import wait_until
 from harness.api import HTTP
 
 from .mock_server import ACKNOWLEDGED, LEGACY, LISTEN, MODERN, VERSION_KEY
@@ -20,6 +21,17 @@ from .mock_server import ACKNOWLEDGED, LEGACY, LISTEN, MODERN, VERSION_KEY
 OK = "ok"
 TOOL_ERROR = "isError"
 MODERN_META = {VERSION_KEY: MODERN, "io.modelcontextprotocol/clientCapabilities": {}}
+
+
+def until_settled(call: Callable[[], Any]) -> Any:
+    """Call again while the gateway advises that, as it does if a busy machine misses a short `reply_ms`."""
+
+    def attempt() -> Any:
+        response = call()
+        meta = response.get("result", response).get("_meta", {})
+        return meta.get("ringfence/error") != "operation_in_progress" and response
+
+    return wait_until("the call is no longer in progress", attempt)
 
 
 def code(response: Any) -> Any:

@@ -7,7 +7,7 @@ import pytest
 
 from harness import wait_until
 
-from .hosts import OK, code, text
+from .hosts import OK, code, text, until_settled
 from .mock_server import Step
 from .support import TOOLS, tool_table
 
@@ -67,15 +67,18 @@ def test_an_approval_is_void_once_the_command_has_changed(make_site):
     options = 'approval = "writes"\nmcp.reply_ms = 2000'
     site = make_site(options=options)
     run = site.run()
-    assert code(site.raw(run=run).call("write", path="a")) == "approval_pending"
+
+    def write(**arguments):
+        return code(until_settled(lambda: site.raw(run=run).call("write", path="a", **arguments)))
+
+    assert write() == "approval_pending"
     site.tenant.approve(site.wait_for_state("awaiting_approval"))
     site.server.command.append("--production")
     site.gateway.configure(site.server.table(options))
     site.restart()
-    assert code(site.raw(run=run).call("write", path="a")) == "precondition_required"
-    response = site.raw(run=run).call("write", path="a")
-    assert code(response) in ("fingerprint_conflict", "approval_pending") and site.server.calls == []
-    assert code(site.raw(run=run).call("write", path="a", slot="new")) == "approval_pending"
+    assert write() == "precondition_required"
+    assert write() in ("fingerprint_conflict", "approval_pending") and site.server.calls == []
+    assert write(slot="new") == "approval_pending"
 
 
 def test_the_command_shows_the_state_of_each_tool(make_site):

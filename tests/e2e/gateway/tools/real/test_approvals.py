@@ -7,6 +7,7 @@ import pytest
 from harness import wait_until
 
 from ...presets.github_stripe_support import approve, deny, operations
+from ..hosts import until_settled
 from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, rejection, text
 from .servers import filesystem, with_settings
 
@@ -73,10 +74,10 @@ def test_a_late_approval_applies_when_the_model_calls_again(
     host = agent(gateway, "notes", "python-new", transport)
     host.tools()
     for _ in range(2):
-        waiting = host.call("edit_file", edit)
+        waiting = until_settled(lambda: host.call("edit_file", edit))
         assert rejection(waiting) == "approval_pending" and "again with the same arguments" in text(waiting)
     approve(tenant, pending(tenant))
-    host.succeed("edit_file", **edit)
+    assert not until_settled(lambda: host.call("edit_file", edit)).get("isError")
     assert plan.read_text() == "first\nsecond\n"
     assert operations(tenant) == [("notes/all", "edit_file", "succeeded")]
 
